@@ -3,7 +3,9 @@
 
 use holdfast_base::display::texts;
 use holdfast_common::{AttemptId, CheckpointId, JobId};
-use holdfast_dataflow::connector::{Changelog, Committable, ConnectorError, Sink, SinkContext, SinkWriter};
+use holdfast_dataflow::connector::{
+    Changelog, Committable, ConnectorError, Sink, SinkContext, SinkPace, SinkProperties, SinkWriter,
+};
 use holdfast_dataflow::graph::TableSpec;
 
 pub(crate) struct CollectSink;
@@ -23,18 +25,25 @@ impl CollectSink {
 }
 
 impl Sink for CollectSink {
-    fn changelog(&self) -> Changelog {
-        Changelog::Retract
+    fn properties(&self) -> SinkProperties {
+        SinkProperties {
+            changelog: Changelog::Retract,
+            own_key: None,
+            commits: false,
+            has_commit_deadline: false,
+            stages_output: false,
+            retracts_output: false,
+            rejects_rows: false,
+            pace: SinkPace::Server,
+            shared_directory: None,
+            location: None,
+        }
     }
 
     fn writer(&self, _: SinkContext) -> Result<Box<dyn SinkWriter>, ConnectorError> {
         Err(ConnectorError::definition(
             "the results of a SELECT can be sent to a client only by a cluster's worker".to_owned(),
         ))
-    }
-
-    fn commits(&self) -> bool {
-        false
     }
 
     fn commit(&self, _: CheckpointId, _: &[Committable]) -> Result<(), ConnectorError> {

@@ -13,15 +13,15 @@ use holdfast_common::{AttemptId, CheckpointId, JobId};
 use holdfast_dataflow::catalog::{CatalogRequest, CatalogResponse};
 use holdfast_dataflow::compatibility::SourceEdits;
 use holdfast_dataflow::connector::{
-    Cells, Changelog, Committable, ConnectorError, ConnectorRegistry, Lookup, LookupContext, LookupResult,
-    PrepareJob, Readiness, RowKind, Sink, SinkContext, SinkWriter, Source, SourceContext, SourceLag,
-    SourcePoll, SourceReader, SplitDemand, SplitState,
+    Cells, Committable, ConnectorError, ConnectorRegistry, Lookup, LookupContext, LookupResult, PrepareJob,
+    Readiness, RowKind, Sink, SinkContext, SinkProperties, SinkWriter, Source, SourceContext, SourceLag,
+    SourcePoll, SourceProperties, SourceReader, SplitDemand, SplitState,
 };
 use holdfast_dataflow::descriptor::ConnectorDescriptor;
 use holdfast_dataflow::graph::TableSpec;
 use holdfast_dataflow::ineffective_options::IneffectiveOption;
 use holdfast_dataflow::rejection::{Rejections, RowOrigins};
-use holdfast_dataflow::resnapshot::{SnapshotSupport, TruncateContext, TruncateSinks, WrittenRows};
+use holdfast_dataflow::resnapshot::{TruncateContext, TruncateSinks, WrittenRows};
 use std::io::Read;
 use std::sync::Arc;
 use std::time::Duration;
@@ -318,24 +318,8 @@ impl<T> Redacting<T> {
 
 #[deny(clippy::missing_trait_methods)]
 impl Source for Deferred<Arc<dyn Source>> {
-    fn bounded(&self) -> bool {
-        self.planned.bounded()
-    }
-
-    fn changelog(&self) -> Changelog {
-        self.planned.changelog()
-    }
-
-    fn snapshots(&self) -> SnapshotSupport {
-        self.planned.snapshots()
-    }
-
-    fn idle_timeout(&self) -> Option<Duration> {
-        self.planned.idle_timeout()
-    }
-
-    fn watermark_interval(&self) -> Option<Duration> {
-        self.planned.watermark_interval()
+    fn properties(&self) -> SourceProperties {
+        self.planned.properties()
     }
 
     fn reader(
@@ -362,26 +346,14 @@ impl Source for Deferred<Arc<dyn Source>> {
         .map(|splits| splits.inner)
     }
 
-    fn commits_offsets(&self) -> bool {
-        self.planned.commits_offsets()
-    }
-
     fn commit_offsets(&self, splits: &[SplitState]) -> ConnectorResult<()> {
         self.run(|table| self.connectors.source(table)?.commit_offsets(splits))
             .map(drop)
     }
 
-    fn leftover(&self) -> Option<String> {
-        self.planned.leftover()
-    }
-
     fn check_replay(&self, replay: &holdfast_dataflow::connector::Replay) -> ConnectorResult<()> {
         self.run(|table| self.connectors.source(table)?.check_replay(replay))
             .map(drop)
-    }
-
-    fn has_lookup(&self) -> ConnectorResult<bool> {
-        self.planned.has_lookup()
     }
 
     fn lookup(&self, keys: &[usize], context: LookupContext) -> ConnectorResult<Box<dyn Lookup>> {
@@ -392,55 +364,18 @@ impl Source for Deferred<Arc<dyn Source>> {
 
 #[deny(clippy::missing_trait_methods)]
 impl Sink for Deferred<Arc<dyn Sink>> {
-    fn changelog(&self) -> Changelog {
-        self.planned.changelog()
-    }
-
-    fn own_key(&self) -> Option<Vec<usize>> {
-        self.planned.own_key()
+    /// The planned location would name a placeholder. The shared directory is right, since no path takes a reference.
+    fn properties(&self) -> SinkProperties {
+        SinkProperties {
+            location: None,
+            ..self.planned.properties()
+        }
     }
 
     fn writer(&self, context: SinkContext) -> ConnectorResult<Box<dyn SinkWriter>> {
         let rejections = Arc::clone(&context.rejections);
         let writer = self.run(|table| self.connectors.sink(table)?.writer(context))?;
         Ok(Box::new(writer.redacting_in(&rejections)))
-    }
-
-    fn commits(&self) -> bool {
-        self.planned.commits()
-    }
-
-    fn has_commit_deadline(&self) -> bool {
-        self.planned.has_commit_deadline()
-    }
-
-    /// No option with a path takes a reference.
-    fn shared_directory(&self) -> Option<std::path::PathBuf> {
-        self.planned.shared_directory()
-    }
-
-    fn retracts_output(&self) -> bool {
-        self.planned.retracts_output()
-    }
-
-    fn uploads_at_checkpoints(&self) -> bool {
-        self.planned.uploads_at_checkpoints()
-    }
-
-    fn stages_output(&self) -> bool {
-        self.planned.stages_output()
-    }
-
-    fn rejects_rows(&self) -> bool {
-        self.planned.rejects_rows()
-    }
-
-    fn can_backpressure(&self) -> bool {
-        self.planned.can_backpressure()
-    }
-
-    fn writes_to_server(&self) -> bool {
-        self.planned.writes_to_server()
     }
 
     fn commit(&self, checkpoint: CheckpointId, committables: &[Committable]) -> ConnectorResult<()> {
@@ -450,7 +385,7 @@ impl Sink for Deferred<Arc<dyn Sink>> {
 
     fn recover(&self, job: JobId, attempt: AttemptId, restored: Option<CheckpointId>) -> ConnectorResult<()> {
         // A recovery is tried for ever. Where there is nothing to undo, a missing value fails the deployment instead.
-        if !self.commits() {
+        if !self.properties().commits {
             return Ok(());
         }
         self.run(|table| self.connectors.sink(table)?.recover(job, attempt, restored))
@@ -460,11 +395,6 @@ impl Sink for Deferred<Arc<dyn Sink>> {
     fn truncate(&self, written: &WrittenRows, context: &TruncateContext) -> ConnectorResult<()> {
         self.run(|table| self.connectors.sink(table)?.truncate(written, context))
             .map(drop)
-    }
-
-    /// The planned one would name a placeholder.
-    fn location(&self) -> Option<String> {
-        None
     }
 }
 
@@ -668,21 +598,29 @@ mod tests {
             ("sink.delivery-guarantee", "exactly-once"),
             ("sink.transactional-id-prefix", "p"),
         ];
-        assert!(sink("kafka", &kafka).has_commit_deadline());
+        assert!(sink("kafka", &kafka).properties().has_commit_deadline);
         let iceberg = [
             ("catalog-name", "lake"),
             ("catalog-type", "hadoop"),
             ("warehouse", "file:///lake"),
             ("s3.secret-access-key", "${env:KEY}"),
         ];
-        assert_eq!(sink("iceberg", &iceberg).shared_directory(), Some("/lake".into()));
+        assert_eq!(
+            sink("iceberg", &iceberg).properties().shared_directory,
+            Some("/lake".into())
+        );
     }
 
     #[test]
     fn the_first_releases_connectors_take_the_text_as_it_is() {
         let files = table("filesystem", &[("path", "/out/${env:HOME}"), ("format", "csv")]);
         assert_eq!(
-            crate::registry().sink(&files).unwrap().location().unwrap(),
+            crate::registry()
+                .sink(&files)
+                .unwrap()
+                .properties()
+                .location
+                .unwrap(),
             "/out/${env:HOME}"
         );
     }

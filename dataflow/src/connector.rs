@@ -80,31 +80,32 @@ pub trait ConnectorRegistry: Send + Sync {
     }
 }
 
-/// A checked source table.
-pub trait Source: Send + Sync {
+/// The properties of a source table. They have no defaults, so that no connector can overlook one.
+#[derive(Debug, Clone)]
+pub struct SourceProperties {
     /// Whether its input ends.
-    fn bounded(&self) -> bool;
-
+    pub is_bounded: bool,
     /// Which rows it gives. Readers of more than [`Changelog::Append`] answer [`SourcePoll::Changes`]. The deletion of an
     /// upsert has the primary key, and may have NULL in all other columns.
-    fn changelog(&self) -> Changelog {
-        Changelog::Append
-    }
-
+    pub changelog: Changelog,
     /// Whether it reads its table again on [`SourceEdits::resnapshots`]. Its first subtask must then read all rows.
-    fn snapshots(&self) -> SnapshotSupport {
-        SnapshotSupport::None
-    }
-
+    pub snapshots: SnapshotSupport,
     /// The table's own `table.exec.source.idle-timeout`, if its options set one.
-    fn idle_timeout(&self) -> Option<Duration> {
-        None
-    }
-
+    pub idle_timeout: Option<Duration>,
     /// The table's own `pipeline.auto-watermark-interval`, if its options set one.
-    fn watermark_interval(&self) -> Option<Duration> {
-        None
-    }
+    pub watermark_interval: Option<Duration>,
+    /// Whether the input's server keeps offsets that another job can continue from ([`Source::commit_offsets`]).
+    pub commits_offsets: bool,
+    /// What stays on the input's server after a job has ended and can fill its disk, and how to remove it.
+    pub leftover: Option<String>,
+    /// Whether it implements [`Source::lookup`]. An error in its options for lookups fails only the plan of a lookup join.
+    pub has_lookup: Result<bool, ConnectorError>,
+}
+
+/// A checked source table.
+pub trait Source: Send + Sync {
+    /// What the planner and the runtime must know of the table. It does no IO.
+    fn properties(&self) -> SourceProperties;
 
     /// A reader for one subtask. `restored` holds the state of every split of every former subtask (empty on a fresh
     /// start); the reader takes those that are its own: assignment is a pure function of (split id, parallelism).
@@ -131,11 +132,6 @@ pub trait Source: Send + Sync {
         Ok(restored)
     }
 
-    /// Whether the input's server keeps offsets that another job can continue from.
-    fn commits_offsets(&self) -> bool {
-        false
-    }
-
     /// Stores the positions of a job's last checkpoint there, after the sinks have committed it. Idempotent; runs on any
     /// worker, and may block.
     ///
@@ -145,25 +141,12 @@ pub trait Source: Send + Sync {
         Ok(())
     }
 
-    /// What stays on the input's server after a job has ended and can fill its disk, and how to remove it.
-    fn leftover(&self) -> Option<String> {
-        None
-    }
-
     /// Checks that the rows which a job would read again are still there, and the same. Runs on the leader, and may block.
     ///
     /// # Errors
     /// Why that is not so, or not certain.
     fn check_replay(&self, _replay: &Replay) -> Result<(), ConnectorError> {
         Err(ConnectorError::conflict("its rows may have changed".to_owned()))
-    }
-
-    /// Whether it has [`Self::lookup`]. Planning asks this of the table of a lookup join.
-    ///
-    /// # Errors
-    /// [`ConnectorError::definition`] if the table's options for lookups are wrong.
-    fn has_lookup(&self) -> Result<bool, ConnectorError> {
-        Ok(false)
     }
 
     /// One subtask's way to the rows that have given values in the columns at `keys`, of which there is at least one.
@@ -305,7 +288,7 @@ pub enum SourcePoll {
     Batch(SourceBatch),
     /// Rows with a kind for each.
     Changes(SourceBatch, Vec<RowKind>),
-    /// Only from a source with [`Source::snapshots`], and from the feature level of resnapshots on.
+    /// Only from a source with [`SourceProperties::snapshots`], and from the feature level of resnapshots on.
     Marker(SnapshotMarker),
     /// Nothing now; ask again after this long at the latest.
     Pending(Duration),
@@ -441,63 +424,55 @@ pub trait SourceReader: Send {
     fn notify_checkpoint_complete(&mut self, _checkpoint: CheckpointId) {}
 }
 
+/// The properties of a sink table. They have no defaults, so that no connector can overlook one.
+#[derive(Debug, Clone)]
+pub struct SinkProperties {
+    /// Which rows it accepts.
+    pub changelog: Changelog,
+    /// The columns by which it keeps rows, if its options decide them. The planner uses them as the table's PRIMARY KEY.
+    pub own_key: Option<Vec<usize>>,
+    /// Whether writers return committables that must be committed.
+    pub commits: bool,
+    /// Whether its server aborts output that is not committed by its [`Committable::deadline`]. Such sinks commit first.
+    pub has_commit_deadline: bool,
+    /// Whether no reader can see what a writer was given before it is committed.
+    pub stages_output: bool,
+    /// Whether [`Sink::recover`] removes all output after the restored checkpoint, committed output included.
+    pub retracts_output: bool,
+    /// Whether writers pass rows to [`SinkContext::rejections`]. The task then remembers where its recent rows came from.
+    pub rejects_rows: bool,
+    pub pace: SinkPace,
+    /// The absolute path of the directory that all workers must share, if the output is on a local file system. The runtime
+    /// makes sure that a worker sees the job's own directory there before the worker writes, commits or recovers.
+    pub shared_directory: Option<PathBuf>,
+    /// Where the output is stored, for messages.
+    pub location: Option<String>,
+}
+
+/// What limits the speed of a sink, and so when the runtime can measure that speed.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum SinkPace {
+    /// The sink is never slower than its input, so the job's buffers need not start small.
+    Unlimited,
+    /// The writer works on the slot thread, so every write shows its speed.
+    Writes,
+    /// A server, or a query's client. Its speed shows only when the writer is full, so the job's buffers stay small while there
+    /// is little input.
+    Server,
+    /// Each [`PrepareJob`] uploads the rows since the last barrier. The runtime throttles the sink to what these jobs achieve.
+    Uploads,
+}
+
 /// A checked sink table.
 pub trait Sink: Send + Sync {
-    /// Which rows it takes.
-    fn changelog(&self) -> Changelog {
-        Changelog::Append
-    }
-
-    /// The columns by which it keeps rows, if its options decide them. The planner uses them as the table's PRIMARY KEY.
-    fn own_key(&self) -> Option<Vec<usize>> {
-        None
-    }
+    /// What the planner and the runtime must know of the table. It does no IO.
+    fn properties(&self) -> SinkProperties;
 
     /// A writer for one subtask.
     ///
     /// # Errors
     /// If the output cannot be opened.
     fn writer(&self, context: SinkContext) -> Result<Box<dyn SinkWriter>, ConnectorError>;
-
-    /// Whether writers return committables that must be committed.
-    fn commits(&self) -> bool;
-
-    /// Whether its server aborts output that is not committed by its [`Committable::deadline`]. Such sinks commit first.
-    fn has_commit_deadline(&self) -> bool {
-        false
-    }
-
-    /// Whether no reader can see what a writer was given before it is committed.
-    fn stages_output(&self) -> bool {
-        false
-    }
-
-    /// Whether [`Self::recover`] removes all output after the restored checkpoint, committed output included.
-    fn retracts_output(&self) -> bool {
-        self.stages_output()
-    }
-
-    /// Whether writers pass rows to [`SinkContext::rejections`]. The task then remembers where its recent rows came from.
-    fn rejects_rows(&self) -> bool {
-        false
-    }
-
-    /// Whether it may be slower than its input. The job's buffers then start small.
-    fn can_backpressure(&self) -> bool {
-        true
-    }
-
-    /// Whether a server, or a query's client, decides how fast it takes rows. Its speed shows only when its buffer is full, so
-    /// the job's buffers stay small while there is little input. Any other sink is measured by the time of its writes.
-    fn writes_to_server(&self) -> bool {
-        false
-    }
-
-    /// Whether its [`PrepareJob`]s upload what was written since the last barrier. The runtime then limits the rate of its rows
-    /// to what those jobs achieve.
-    fn uploads_at_checkpoints(&self) -> bool {
-        false
-    }
 
     /// Makes committables visible. Idempotent; runs on any worker, from the committables alone, after the checkpoint's
     /// log entry. May block (it runs on a thread for blocking work).
@@ -528,17 +503,6 @@ pub trait Sink: Send + Sync {
         Err(ConnectorError::definition(
             "this sink cannot be truncated".to_owned(),
         ))
-    }
-
-    /// The absolute path of the directory that all workers must share, if the output is on a local file system. The runtime
-    /// makes sure that a worker sees the job's own directory there before the worker writes, commits or recovers.
-    fn shared_directory(&self) -> Option<PathBuf> {
-        None
-    }
-
-    /// Where the output is stored, for messages: a directory, or nothing.
-    fn location(&self) -> Option<String> {
-        None
     }
 }
 
@@ -618,7 +582,8 @@ pub enum Readiness {
 /// Writes one subtask's share of a sink. No call waits for a network: what is sent over one is in a buffer that
 /// something else empties, and [`Self::poll`] says when that is full.
 pub trait SinkWriter: Send {
-    /// Asks the writer, before its first row, to buffer no more than its server takes in about this time.
+    /// Asks the writer, before its first row, to buffer no more than its server takes in about this time. A writer with
+    /// a buffer sizes it with a [`crate::buffer_limit::BufferLimit`].
     fn debloat(&mut self, _target: Duration) {}
 
     /// Called before each unit of work of the task: flushes what is due by time, and returns errors of earlier writes.
@@ -652,7 +617,7 @@ pub trait SinkWriter: Send {
     /// The attempt fails.
     fn write(&mut self, rows: &RecordBatch) -> Result<(), ConnectorError>;
 
-    /// Takes rows of several kinds, one for each row. Only sinks whose [`Sink::changelog`] is more than
+    /// Takes rows of several kinds, one for each row. Only sinks whose [`SinkProperties::changelog`] is more than
     /// [`Changelog::Append`] are given any, and only those of [`Changelog::Retract`] get
     /// [`RowKind::UpdateBefore`].
     ///

@@ -125,7 +125,7 @@ pub struct TableSpec {
     pub retracts_by_key: bool,
     /// For a source of changes: what the plan does with a snapshot that is sent twice.
     pub repeated_rows: RepeatedRows,
-    /// For a source: [`crate::connector::Source::snapshots`].
+    /// For a source: [`crate::connector::SourceProperties::snapshots`].
     pub snapshots: SnapshotSupport,
     /// For a source that can read its snapshot again: what the plan does with those rows.
     pub resnapshot: ResnapshotEffect,
@@ -133,7 +133,7 @@ pub struct TableSpec {
     pub needs_order: bool,
     /// For a source: its job is a query that any failure ends, so its server need not keep anything for a later attempt.
     pub is_never_resumed: bool,
-    /// For a source: [`crate::connector::Source::leftover`].
+    /// For a source: [`crate::connector::SourceProperties::leftover`].
     pub leftover: Option<String>,
     /// For a source: a sink of its job holds changes, so a checkpoint's rows are written only by the time of the next one.
     pub precedes_held_sink: bool,

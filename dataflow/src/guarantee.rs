@@ -199,10 +199,10 @@ fn guarantee_of(
     else {
         return SinkGuarantee::None;
     };
-    if sink.commits() {
+    if sink.properties().commits {
         return SinkGuarantee::Transactional;
     }
-    let is_overwritten = match sink.changelog() {
+    let is_overwritten = match sink.properties().changelog {
         _ if kind == SinkKind::Append || table.primary_key.is_empty() => return SinkGuarantee::AtLeastOnce,
         Changelog::Append => return SinkGuarantee::AtLeastOnce,
         Changelog::Upsert => rows.is_some_and(|rows| rows.has_same_key(&table.primary_key)),

@@ -2,6 +2,7 @@
 //! connectors provide. Knows neither DataFusion nor tokio nor any process.
 
 pub mod adopt;
+pub mod buffer_limit;
 pub mod catalog;
 pub mod compatibility;
 pub mod connector;

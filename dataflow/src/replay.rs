@@ -24,7 +24,10 @@ pub struct Rewind {
 pub fn obstacles(graph: &JobGraph, registry: &dyn ConnectorRegistry, rewind: &Rewind) -> Vec<String> {
     let mut found = Vec::new();
     for (_, table) in graph.sinks() {
-        if !registry.sink(table).is_ok_and(|sink| sink.retracts_output()) {
+        if !registry
+            .sink(table)
+            .is_ok_and(|sink| sink.properties().retracts_output)
+        {
             let (name, connector) = (&table.name, &table.connector);
             let keys = match takes_upserts(table) {
                 true => ", and may keep keys that the job does not write again",

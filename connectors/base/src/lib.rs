@@ -1,7 +1,6 @@
 //! What the connectors share: the interface to the registry, and the mechanisms that several of them use.
 
 pub mod async_sink;
-pub mod buffer_limit;
 pub mod display;
 pub mod factory;
 pub mod lease;

@@ -10,8 +10,8 @@ use holdfast_common::clock::SharedClock;
 use holdfast_common::features::RESNAPSHOTS;
 use holdfast_dataflow::compatibility::SourceEdits;
 use holdfast_dataflow::connector::{
-    Changelog, ConnectorError, Source, SourceBatch, SourceContext, SourceLag, SourcePoll, SourceReader,
-    SplitState,
+    Changelog, ConnectorError, Source, SourceBatch, SourceContext, SourceLag, SourcePoll, SourceProperties,
+    SourceReader, SplitState,
 };
 use holdfast_dataflow::graph::TableSpec;
 use holdfast_dataflow::resnapshot::{ResnapshotEffect, SnapshotSupport, TruncateSinks};
@@ -51,19 +51,29 @@ fn encode(table: &CdcTable, position: &ServerPosition) -> Result<Vec<u8>, Connec
 }
 
 impl Source for CdcSource {
-    fn bounded(&self) -> bool {
-        self.0.startup == CdcStartup::SnapshotOnly
-    }
-
-    fn changelog(&self) -> Changelog {
-        self.0.changelog
-    }
-
-    fn snapshots(&self) -> SnapshotSupport {
-        match (self.0.changelog, &self.0.startup) {
-            (Changelog::Append, _) => SnapshotSupport::None,
-            (_, CdcStartup::Initial) => SnapshotSupport::Initial,
-            _ => SnapshotSupport::OnRequest,
+    fn properties(&self) -> SourceProperties {
+        let access = &self.1;
+        let is_bounded = self.0.startup == CdcStartup::SnapshotOnly;
+        let has_slot = access.database.dialect == SqlDialect::Postgres && !is_bounded;
+        SourceProperties {
+            is_bounded,
+            changelog: self.0.changelog,
+            snapshots: match (self.0.changelog, &self.0.startup) {
+                (Changelog::Append, _) => SnapshotSupport::None,
+                (_, CdcStartup::Initial) => SnapshotSupport::Initial,
+                _ => SnapshotSupport::OnRequest,
+            },
+            idle_timeout: None,
+            watermark_interval: None,
+            commits_offsets: false,
+            leftover: (has_slot && !access.drops_slot && !access.has_temporary_slot).then(|| {
+                format!(
+                    "the replication slot '{0}' makes PostgreSQL keep its WAL; unless a job will continue from this one, run SELECT \
+                     pg_drop_replication_slot('{0}')",
+                    access.slot
+                )
+            }),
+            has_lookup: Ok(false),
         }
     }
 
@@ -97,18 +107,6 @@ impl Source for CdcSource {
         Ok(restored)
     }
 
-    fn leftover(&self) -> Option<String> {
-        let access = &self.1;
-        let has_slot = access.database.dialect == SqlDialect::Postgres && !self.bounded();
-        (has_slot && !access.drops_slot && !access.has_temporary_slot).then(|| {
-            format!(
-                "the replication slot '{0}' makes PostgreSQL keep its WAL; unless a job will continue from this one, run SELECT \
-                 pg_drop_replication_slot('{0}')",
-                access.slot
-            )
-        })
-    }
-
     fn reader(
         &self,
         context: SourceContext,
@@ -118,7 +116,7 @@ impl Source for CdcSource {
         // The first subtasks of all tables run in the job's first slot, so they can share a hub.
         if context.subtask > 0 {
             return Ok(Box::new(UnassignedCdcReader {
-                is_bounded: self.bounded(),
+                is_bounded: self.properties().is_bounded,
             }));
         }
         let position = restored
@@ -128,7 +126,7 @@ impl Source for CdcSource {
         let position = position.transpose()?;
         if position
             .as_ref()
-            .is_some_and(|position| position.log.is_none() != self.bounded())
+            .is_some_and(|position| position.log.is_none() != self.properties().is_bounded)
         {
             return Err(
                 self.conflict("'scan.startup.mode' cannot change to or from 'snapshot' in a job with state")

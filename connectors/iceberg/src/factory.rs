@@ -7,7 +7,9 @@ use holdfast_common::features::REMOTE_FILES;
 use holdfast_common::location::{Location, StoreKind};
 use holdfast_common::{AttemptId, CheckpointId, JobId};
 use holdfast_dataflow::catalog::{CatalogAction, CatalogResponse};
-use holdfast_dataflow::connector::{Changelog, Committable, ConnectorError, Sink, SinkContext, SinkWriter};
+use holdfast_dataflow::connector::{
+    Changelog, Committable, ConnectorError, Sink, SinkContext, SinkPace, SinkProperties, SinkWriter,
+};
 use holdfast_dataflow::descriptor::{ConnectorDescriptor, LocationOption, OptionRole, SinkKind};
 use holdfast_dataflow::graph::TableSpec;
 use holdfast_dataflow::ineffective_options::{IneffectiveOption, NoEffectCause};
@@ -154,10 +156,28 @@ struct IcebergSink(Arc<IcebergOptions>);
 
 #[cfg_attr(not(feature = "iceberg"), expect(unused_variables))]
 impl Sink for IcebergSink {
-    fn changelog(&self) -> Changelog {
-        match self.0.takes_changes() {
-            true => Changelog::Upsert,
-            false => Changelog::Append,
+    fn properties(&self) -> SinkProperties {
+        SinkProperties {
+            changelog: match self.0.takes_changes() {
+                true => Changelog::Upsert,
+                false => Changelog::Append,
+            },
+            own_key: None,
+            commits: true,
+            has_commit_deadline: false,
+            stages_output: true,
+            // Other writers may have built on a snapshot.
+            retracts_output: false,
+            rejects_rows: false,
+            pace: SinkPace::Uploads,
+            shared_directory: match &self.0.address {
+                CatalogAddress::Hadoop(warehouse) => {
+                    Location::parse(warehouse).ok().and_then(|at| at.local_path())
+                }
+                // These catalogs know the table's location, which a writer and a commit check themselves.
+                CatalogAddress::Rest(_) | CatalogAddress::Jdbc { .. } => None,
+            },
+            location: Some(self.0.location()),
         }
     }
 
@@ -175,23 +195,6 @@ impl Sink for IcebergSink {
         )));
         #[cfg(not(feature = "iceberg"))]
         Err(not_built(&self.0))
-    }
-
-    fn commits(&self) -> bool {
-        true
-    }
-
-    fn uploads_at_checkpoints(&self) -> bool {
-        true
-    }
-
-    fn stages_output(&self) -> bool {
-        true
-    }
-
-    /// Other writers may have built on a snapshot.
-    fn retracts_output(&self) -> bool {
-        false
     }
 
     fn commit(&self, checkpoint: CheckpointId, committables: &[Committable]) -> Result<(), ConnectorError> {
@@ -212,18 +215,6 @@ impl Sink for IcebergSink {
         return super::commit::recover(&self.0, job, restored).map_err(|error| error.about(&self.0));
         #[cfg(not(feature = "iceberg"))]
         Err(not_built(&self.0))
-    }
-
-    /// Other catalogs know the table's location, which a writer and a commit check themselves.
-    fn shared_directory(&self) -> Option<std::path::PathBuf> {
-        match &self.0.address {
-            CatalogAddress::Hadoop(warehouse) => Location::parse(warehouse).ok()?.local_path(),
-            CatalogAddress::Rest(_) | CatalogAddress::Jdbc { .. } => None,
-        }
-    }
-
-    fn location(&self) -> Option<String> {
-        Some(self.0.location())
     }
 }
 

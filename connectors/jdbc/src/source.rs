@@ -8,11 +8,12 @@ use arrow::array::new_null_array;
 use arrow::record_batch::{RecordBatch, RecordBatchOptions};
 use holdfast_common::limits::BATCH_ROWS;
 use holdfast_dataflow::connector::{
-    ConnectorError, Lookup, LookupContext, Source, SourceBatch, SourceContext, SourcePoll, SourceReader,
-    SplitState,
+    Changelog, ConnectorError, Lookup, LookupContext, Source, SourceBatch, SourceContext, SourcePoll,
+    SourceProperties, SourceReader, SplitState,
 };
 use holdfast_dataflow::graph::TableSpec;
 use holdfast_dataflow::options::Options;
+use holdfast_dataflow::resnapshot::SnapshotSupport;
 use holdfast_sql_client::{Range, TextRows};
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -124,12 +125,17 @@ pub(super) fn ranges(column: &str, lower: i64, upper: i64, count: i64) -> impl I
 }
 
 impl Source for JdbcSource {
-    fn bounded(&self) -> bool {
-        true
-    }
-
-    fn has_lookup(&self) -> Result<bool, ConnectorError> {
-        self.lookup.clone().map(|_| true)
+    fn properties(&self) -> SourceProperties {
+        SourceProperties {
+            is_bounded: true,
+            changelog: Changelog::Append,
+            snapshots: SnapshotSupport::None,
+            idle_timeout: None,
+            watermark_interval: None,
+            commits_offsets: false,
+            leftover: None,
+            has_lookup: self.lookup.clone().map(|_| true),
+        }
     }
 
     fn lookup(&self, keys: &[usize], context: LookupContext) -> Result<Box<dyn Lookup>, ConnectorError> {

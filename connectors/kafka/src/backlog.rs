@@ -1,6 +1,6 @@
 //! Tracks unacknowledged bytes, and decides when the writer is backpressured. Pure: the caller supplies the time.
 
-use holdfast_base::buffer_limit::BufferLimit;
+use holdfast_dataflow::buffer_limit::BufferLimit;
 use std::time::Duration;
 use tokio::time::Instant;
 

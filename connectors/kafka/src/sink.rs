@@ -7,7 +7,9 @@ use super::table::{self, RecordLayout, RecordPart, Topics};
 use super::transactional_ids::JobPrefix;
 use super::writer::KafkaWriter;
 use holdfast_common::{AttemptId, CheckpointId, JobId};
-use holdfast_dataflow::connector::{Changelog, Committable, ConnectorError, Sink, SinkContext, SinkWriter};
+use holdfast_dataflow::connector::{
+    Changelog, Committable, ConnectorError, Sink, SinkContext, SinkPace, SinkProperties, SinkWriter,
+};
 use holdfast_dataflow::graph::TableSpec;
 use holdfast_dataflow::options::Options;
 use holdfast_formats::MessageCodec;
@@ -261,28 +263,27 @@ fn buffer_flush(
 }
 
 impl Sink for KafkaSink {
-    fn changelog(&self) -> Changelog {
-        self.layout.changelog
+    fn properties(&self) -> SinkProperties {
+        SinkProperties {
+            changelog: self.layout.changelog,
+            own_key: None,
+            commits: self.target.transaction_prefix.is_some(),
+            has_commit_deadline: self.target.transaction_prefix.is_some(),
+            stages_output: false,
+            retracts_output: false,
+            rejects_rows: true,
+            pace: SinkPace::Server,
+            shared_directory: None,
+            location: self
+                .target
+                .topics
+                .single()
+                .map(|topic| format!("kafka://{topic}")),
+        }
     }
 
     fn writer(&self, context: SinkContext) -> Result<Box<dyn SinkWriter>, ConnectorError> {
         Ok(Box::new(KafkaWriter::new(&self.target, &self.layout, context)?))
-    }
-
-    fn rejects_rows(&self) -> bool {
-        true
-    }
-
-    fn writes_to_server(&self) -> bool {
-        true
-    }
-
-    fn commits(&self) -> bool {
-        self.target.transaction_prefix.is_some()
-    }
-
-    fn has_commit_deadline(&self) -> bool {
-        self.target.transaction_prefix.is_some()
     }
 
     fn commit(&self, _: CheckpointId, committables: &[Committable]) -> Result<(), ConnectorError> {
@@ -308,12 +309,5 @@ impl Sink for KafkaSink {
             ),
             None => Ok(()),
         }
-    }
-
-    fn location(&self) -> Option<String> {
-        self.target
-            .topics
-            .single()
-            .map(|topic| format!("kafka://{topic}"))
     }
 }

@@ -8,10 +8,11 @@ use super::table::{self, RecordLayout, Topics};
 use holdfast_base::snapshot_rows::SnapshotRisk;
 use holdfast_dataflow::compatibility::SourceEdits;
 use holdfast_dataflow::connector::{
-    Changelog, ConnectorError, Source, SourceContext, SourceReader, SplitState,
+    Changelog, ConnectorError, Source, SourceContext, SourceProperties, SourceReader, SplitState,
 };
 use holdfast_dataflow::graph::TableSpec;
 use holdfast_dataflow::options::Options;
+use holdfast_dataflow::resnapshot::SnapshotSupport;
 use holdfast_dataflow::retractions::RepeatedRows;
 use holdfast_kafka_client::{At, ClientSettings, FetchLimits};
 use std::collections::BTreeMap;
@@ -185,20 +186,17 @@ impl KafkaSource {
 }
 
 impl Source for KafkaSource {
-    fn bounded(&self) -> bool {
-        self.reading.end.is_some()
-    }
-
-    fn changelog(&self) -> Changelog {
-        self.layout.changelog
-    }
-
-    fn idle_timeout(&self) -> Option<Duration> {
-        self.idle_timeout
-    }
-
-    fn watermark_interval(&self) -> Option<Duration> {
-        self.on_event.then_some(ON_EVENT_INTERVAL)
+    fn properties(&self) -> SourceProperties {
+        SourceProperties {
+            is_bounded: self.reading.end.is_some(),
+            changelog: self.layout.changelog,
+            snapshots: SnapshotSupport::None,
+            idle_timeout: self.idle_timeout,
+            watermark_interval: self.on_event.then_some(ON_EVENT_INTERVAL),
+            commits_offsets: self.reading.commit_group().is_some(),
+            leftover: None,
+            has_lookup: Ok(false),
+        }
     }
 
     fn adapt_splits(
@@ -208,10 +206,6 @@ impl Source for KafkaSource {
         edits: &SourceEdits,
     ) -> Result<Vec<SplitState>, ConnectorError> {
         super::edits::adapt(&self.reading, context, &restored, edits)
-    }
-
-    fn commits_offsets(&self) -> bool {
-        self.reading.commit_group().is_some()
     }
 
     fn check_replay(&self, replay: &holdfast_dataflow::connector::Replay) -> Result<(), ConnectorError> {

@@ -4,7 +4,8 @@ use arrow::record_batch::RecordBatch;
 use holdfast_base::factory::{ConnectorFactory, FactoryContext};
 use holdfast_common::{AttemptId, CheckpointId, JobId};
 use holdfast_dataflow::connector::{
-    Changelog, Committable, ConnectorError, PrepareJob, RowKind, Sink, SinkContext, SinkWriter,
+    Changelog, Committable, ConnectorError, PrepareJob, RowKind, Sink, SinkContext, SinkPace, SinkProperties,
+    SinkWriter,
 };
 use holdfast_dataflow::descriptor::{ConnectorDescriptor, SinkKind};
 use holdfast_dataflow::graph::TableSpec;
@@ -44,24 +45,23 @@ impl BlackholeSink {
 }
 
 impl Sink for BlackholeSink {
-    fn retracts_output(&self) -> bool {
-        true
-    }
-
-    fn can_backpressure(&self) -> bool {
-        false
-    }
-
-    fn changelog(&self) -> Changelog {
-        Changelog::Retract
+    fn properties(&self) -> SinkProperties {
+        SinkProperties {
+            changelog: Changelog::Retract,
+            own_key: None,
+            commits: false,
+            has_commit_deadline: false,
+            stages_output: false,
+            retracts_output: true,
+            rejects_rows: false,
+            pace: SinkPace::Unlimited,
+            shared_directory: None,
+            location: None,
+        }
     }
 
     fn writer(&self, _: SinkContext) -> Result<Box<dyn SinkWriter>, ConnectorError> {
         Ok(Box::new(Self))
-    }
-
-    fn commits(&self) -> bool {
-        false
     }
 
     fn commit(&self, _: CheckpointId, _: &[Committable]) -> Result<(), ConnectorError> {

@@ -18,13 +18,15 @@ use arrow::record_batch::{RecordBatch, RecordBatchOptions};
 use column::{FakeColumn, FakeColumnPlanner};
 use holdfast_base::factory::{ConnectorFactory, FactoryContext};
 use holdfast_dataflow::connector::{
-    ConnectorError, Lookup, LookupContext, Replay, Source, SourceContext, SourceReader, SplitState,
+    Changelog, ConnectorError, Lookup, LookupContext, Replay, Source, SourceContext, SourceProperties,
+    SourceReader, SplitState,
 };
 use holdfast_dataflow::descriptor::{ConnectorDescriptor, OptionRole};
 use holdfast_dataflow::graph::TableSpec;
 use holdfast_dataflow::option_table;
 use holdfast_dataflow::option_table::OptionTable;
 use holdfast_dataflow::options::Options;
+use holdfast_dataflow::resnapshot::SnapshotSupport;
 use std::sync::Arc;
 
 pub(crate) const OPTIONS: OptionTable = option_table! { "faker":
@@ -177,8 +179,17 @@ impl Generator for Faker {
 struct FakerSource(Arc<Faker>);
 
 impl Source for FakerSource {
-    fn bounded(&self) -> bool {
-        self.0.rows.is_some()
+    fn properties(&self) -> SourceProperties {
+        SourceProperties {
+            is_bounded: self.0.rows.is_some(),
+            changelog: Changelog::Append,
+            snapshots: SnapshotSupport::None,
+            idle_timeout: None,
+            watermark_interval: None,
+            commits_offsets: false,
+            leftover: None,
+            has_lookup: Ok(true),
+        }
     }
 
     fn reader(
@@ -200,10 +211,6 @@ impl Source for FakerSource {
             )),
             false => Ok(()),
         }
-    }
-
-    fn has_lookup(&self) -> Result<bool, ConnectorError> {
-        Ok(true)
     }
 
     fn lookup(&self, keys: &[usize], context: LookupContext) -> Result<Box<dyn Lookup>, ConnectorError> {

@@ -5,9 +5,10 @@ use arrow::record_batch::RecordBatch;
 use holdfast_base::monotonic_time::MonotonicTime;
 use holdfast_common::limits::SOURCE_POLL_BYTES_MAX;
 use holdfast_dataflow::connector::{
-    ConnectorError, Source, SourceBatch, SourceContext, SourceLag, SourcePoll, SourceReader, SplitDemand,
-    SplitState,
+    Changelog, ConnectorError, Source, SourceBatch, SourceContext, SourceLag, SourcePoll, SourceProperties,
+    SourceReader, SplitDemand, SplitState,
 };
+use holdfast_dataflow::resnapshot::SnapshotSupport;
 use std::collections::VecDeque;
 use std::sync::Arc;
 use std::time::Duration;
@@ -56,8 +57,17 @@ impl GeneratedSource {
 }
 
 impl Source for GeneratedSource {
-    fn bounded(&self) -> bool {
-        self.generator.rows().is_some() && !self.generator.keeps_alive()
+    fn properties(&self) -> SourceProperties {
+        SourceProperties {
+            is_bounded: self.generator.rows().is_some() && !self.generator.keeps_alive(),
+            changelog: Changelog::Append,
+            snapshots: SnapshotSupport::None,
+            idle_timeout: None,
+            watermark_interval: None,
+            commits_offsets: false,
+            leftover: None,
+            has_lookup: Ok(false),
+        }
     }
 
     fn check_replay(&self, _: &holdfast_dataflow::connector::Replay) -> Result<(), ConnectorError> {

@@ -192,7 +192,7 @@ fn a_sequence_gives_every_number_once_and_bounds_the_source() {
         ("rows-per-second", "1000000"),
     ];
     let source = datagen(&test_table("datagen", &options, &[("id", DataType::Int64)])).unwrap();
-    assert!(source.bounded());
+    assert!(source.properties().is_bounded);
     let (clock, mut ids) = (clock(), Vec::new());
     for mut reader in readers(&source, 3, &[], &clock) {
         loop {
@@ -248,7 +248,7 @@ fn rows_of_megabytes_come_a_few_at_a_time() {
 fn pacing_follows_the_clock() {
     let columns = [("x", DataType::Int32)];
     let source = datagen(&test_table("datagen", &[("rows-per-second", "100")], &columns)).unwrap();
-    assert!(!source.bounded());
+    assert!(!source.properties().is_bounded);
     let clock = clock();
     let mut readers = readers(&source, 1, &[], &clock);
     let mut rows = 0;
@@ -468,7 +468,7 @@ fn a_source_that_is_kept_alive_continues_after_its_stop() {
     let (clock, mut rows) = (clock(), Vec::new());
     let mut reader = readers(&warm_up, 1, &[], &clock).remove(0);
     read(&mut *reader, &clock, 100, 1000, &mut rows);
-    assert!(rows.len() == 60 && !warm_up.bounded());
+    assert!(rows.len() == 60 && !warm_up.properties().is_bounded);
     assert!(matches!(reader.poll(1).unwrap(), SourcePoll::Pending(_)));
     let rest = nexmark_stream(&[("events.num", "100"), ("stop-at", "-1")]);
     let mut reader = readers(&rest, 1, &reader.snapshot().unwrap(), &clock).remove(0);

@@ -4,7 +4,8 @@ use arrow::record_batch::RecordBatch;
 use holdfast_base::factory::{ConnectorFactory, FactoryContext};
 use holdfast_common::{AttemptId, CheckpointId, JobId};
 use holdfast_dataflow::connector::{
-    Changelog, Committable, ConnectorError, PrepareJob, RowKind, Sink, SinkContext, SinkWriter,
+    Changelog, Committable, ConnectorError, PrepareJob, RowKind, Sink, SinkContext, SinkPace, SinkProperties,
+    SinkWriter,
 };
 use holdfast_dataflow::descriptor::{ConnectorDescriptor, SinkKind};
 use holdfast_dataflow::graph::TableSpec;
@@ -60,8 +61,19 @@ impl PrintSink {
 }
 
 impl Sink for PrintSink {
-    fn changelog(&self) -> Changelog {
-        Changelog::Retract
+    fn properties(&self) -> SinkProperties {
+        SinkProperties {
+            changelog: Changelog::Retract,
+            own_key: None,
+            commits: false,
+            has_commit_deadline: false,
+            stages_output: false,
+            retracts_output: false,
+            rejects_rows: false,
+            pace: SinkPace::Writes,
+            shared_directory: None,
+            location: None,
+        }
     }
 
     fn writer(&self, context: SinkContext) -> Result<Box<dyn SinkWriter>, ConnectorError> {
@@ -69,10 +81,6 @@ impl Sink for PrintSink {
             prefix: prefix(self.identifier.as_deref(), context.subtask, context.parallelism),
             to_stderr: self.to_stderr,
         }))
-    }
-
-    fn commits(&self) -> bool {
-        false
     }
 
     fn commit(&self, _: CheckpointId, _: &[Committable]) -> Result<(), ConnectorError> {

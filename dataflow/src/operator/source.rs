@@ -27,7 +27,7 @@ pub struct SourceSpec {
     pub bounded: bool,
     /// Whether rows are also updated and deleted.
     pub changes: bool,
-    /// See [`crate::connector::Source::commits_offsets`].
+    /// See [`crate::connector::SourceProperties::commits_offsets`].
     pub commits_offsets: bool,
 }
 

@@ -35,7 +35,8 @@ pub(super) fn is_batch(
     level: PlanLevel,
 ) -> Result<bool> {
     let mode = config.get(&options::RUNTIME_MODE).map_err(PlanError::config)?;
-    let is_unbounded = |insert: &BoundInsert| reads(&insert.plan, registry, |source| !source.bounded());
+    let is_unbounded =
+        |insert: &BoundInsert| reads(&insert.plan, registry, |source| !source.properties().is_bounded);
     let is_chosen = mode.eq_ignore_ascii_case("BATCH")
         || mode.eq_ignore_ascii_case("AUTOMATIC") && !inserts.iter().any(is_unbounded);
     Ok(is_chosen && level.reached(OVER_AND_SORT))
@@ -71,7 +72,7 @@ impl Lowering<'_> {
         let copies_changes = || {
             sink_takes_changes
                 && reads(plan, self.registry, |source| {
-                    source.changelog() != Changelog::Append
+                    source.properties().changelog != Changelog::Append
                 })
         };
         self.emits_final_rows = self.is_batch && !copies_changes();

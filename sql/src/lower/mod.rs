@@ -155,7 +155,7 @@ pub(crate) fn lower(
     let takes_upserts = |table: &_| {
         registry
             .sink(table)
-            .is_ok_and(|sink| sink.changelog() == Changelog::Upsert)
+            .is_ok_and(|sink| sink.properties().changelog == Changelog::Upsert)
     };
     forwarded_deletes::mark(&mut dag, takes_upserts, level);
     retractions::choose_rules(&mut dag, level)?;

@@ -44,9 +44,10 @@ impl Lowering<'_> {
             .registry
             .sink(&table.spec)
             .map_err(|error| table.invalid_sink(error))?;
-        let takes = connector.changelog();
+        let takes = connector.properties().changelog;
         let key = &connector
-            .own_key()
+            .properties()
+            .own_key
             .unwrap_or_else(|| table.spec.primary_key.clone());
         if *keeps_first && *key != table.spec.primary_key {
             let text = format!(

@@ -171,7 +171,7 @@ impl BoundJob {
                 source.table.is_never_resumed = is_query && never_restarts;
                 // Lowering has reported the table's errors.
                 let checked = registry.source(&source.table).ok();
-                source.table.leftover = checked.and_then(|checked| checked.leftover());
+                source.table.leftover = checked.and_then(|checked| checked.properties().leftover);
             }
         }
         Ok(graph)

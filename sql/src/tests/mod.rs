@@ -31,11 +31,12 @@ use crate::{PlanError, ScriptAnalyzer, stack};
 use holdfast_common::config::Configuration;
 use holdfast_common::{AttemptId, CheckpointId, JobId};
 use holdfast_dataflow::connector::{
-    COLLECT, Changelog, Committable, ConnectorError, ConnectorRegistry, Sink, SinkContext, SinkWriter,
-    Source, SourceContext, SourceReader, SplitState,
+    COLLECT, Changelog, Committable, ConnectorError, ConnectorRegistry, Sink, SinkContext, SinkPace,
+    SinkProperties, SinkWriter, Source, SourceContext, SourceProperties, SourceReader, SplitState,
 };
 use holdfast_dataflow::descriptor::{ConnectorDescriptor, SinkKind};
 use holdfast_dataflow::graph::{JobGraph, TableSpec};
+use holdfast_dataflow::resnapshot::SnapshotSupport;
 use std::sync::Arc;
 
 /// Takes every table, except for a connector 'unknown' and an option 'bad'. Which rows it gives and takes goes by its connector.
@@ -119,16 +120,17 @@ fn never<T>() -> Result<T, ConnectorError> {
 }
 
 impl Source for FakeTable {
-    fn bounded(&self) -> bool {
-        true
-    }
-
-    fn changelog(&self) -> Changelog {
-        self.0
-    }
-
-    fn has_lookup(&self) -> Result<bool, ConnectorError> {
-        Ok(self.1)
+    fn properties(&self) -> SourceProperties {
+        SourceProperties {
+            is_bounded: true,
+            changelog: self.0,
+            snapshots: SnapshotSupport::None,
+            idle_timeout: None,
+            watermark_interval: None,
+            commits_offsets: false,
+            leftover: None,
+            has_lookup: Ok(self.1),
+        }
     }
 
     fn reader(&self, _: SourceContext, _: Vec<SplitState>) -> Result<Box<dyn SourceReader>, ConnectorError> {
@@ -137,16 +139,23 @@ impl Source for FakeTable {
 }
 
 impl Sink for FakeTable {
-    fn changelog(&self) -> Changelog {
-        self.0
+    fn properties(&self) -> SinkProperties {
+        SinkProperties {
+            changelog: self.0,
+            own_key: None,
+            commits: true,
+            has_commit_deadline: false,
+            stages_output: false,
+            retracts_output: false,
+            rejects_rows: false,
+            pace: SinkPace::Writes,
+            shared_directory: None,
+            location: None,
+        }
     }
 
     fn writer(&self, _: SinkContext) -> Result<Box<dyn SinkWriter>, ConnectorError> {
         never()
-    }
-
-    fn commits(&self) -> bool {
-        true
     }
 
     fn commit(&self, _: CheckpointId, _: &[Committable]) -> Result<(), ConnectorError> {

@@ -243,7 +243,7 @@ fn commit_blocking(
     let mut directories = Vec::new();
     for (uid, table) in graph.sinks() {
         let sink = registry.sink(table).map_err(|e| failed(&table.name, e))?;
-        if let Some(path) = sink.shared_directory() {
+        if let Some(path) = sink.properties().shared_directory {
             let directory = JobDirectory { job: work.job, path };
             check_directory(&directory, work).map_err(|e| failed(&table.name, e))?;
             directories.push(directory);
@@ -255,7 +255,7 @@ fn commit_blocking(
     in_order.sort_by_key(|listed| {
         sinks
             .get(&listed.uid)
-            .is_none_or(|(_, sink)| !sink.has_commit_deadline())
+            .is_none_or(|(_, sink)| !sink.properties().has_commit_deadline)
     });
     let mut conflict = None;
     for (index, listed) in in_order.into_iter().enumerate() {
@@ -284,7 +284,9 @@ fn commit_blocking(
     if work.recover {
         crash_point(points::WORKER_RECOVER)?;
         for (name, sink) in sinks.values() {
-            let kept = work.output_kept_through.filter(|_| !sink.retracts_output());
+            let kept = work
+                .output_kept_through
+                .filter(|_| !sink.properties().retracts_output);
             sink.recover(work.job, work.attempt, work.checkpoint.max(kept))
                 .map_err(|e| failed(name, e))?;
         }
@@ -327,7 +329,9 @@ mod tests {
     use super::*;
     use holdfast_common::VertexId;
     use holdfast_dataflow::arrow::datatypes::Schema;
-    use holdfast_dataflow::connector::{SinkContext, SinkWriter, Source};
+    use holdfast_dataflow::connector::{
+        Changelog, SinkContext, SinkPace, SinkProperties, SinkWriter, Source,
+    };
     use holdfast_dataflow::descriptor::ConnectorDescriptor;
     use holdfast_dataflow::graph::{OperatorNode, TableSpec, Vertex};
     use holdfast_dataflow::operator::OperatorSpec;
@@ -343,17 +347,23 @@ mod tests {
     struct RecordingSink(Arc<Recorder>, String);
 
     impl Sink for RecordingSink {
+        fn properties(&self) -> SinkProperties {
+            SinkProperties {
+                changelog: Changelog::Append,
+                own_key: None,
+                commits: true,
+                has_commit_deadline: self.1 == "b",
+                stages_output: false,
+                retracts_output: false,
+                rejects_rows: false,
+                pace: SinkPace::Writes,
+                shared_directory: self.0.directory.clone(),
+                location: None,
+            }
+        }
+
         fn writer(&self, _: SinkContext) -> Result<Box<dyn SinkWriter>, ConnectorError> {
             Err(ConnectorError::definition("not written here".into()))
-        }
-        fn commits(&self) -> bool {
-            true
-        }
-        fn has_commit_deadline(&self) -> bool {
-            self.1 == "b"
-        }
-        fn shared_directory(&self) -> Option<std::path::PathBuf> {
-            self.0.directory.clone()
         }
         fn commit(&self, checkpoint: CheckpointId, c: &[Committable]) -> Result<(), ConnectorError> {
             if let Some(error) = self.0.fails.lock().unwrap().take() {

@@ -70,7 +70,7 @@ pub(crate) fn claim(
             .into_iter()
             .chain(node.dead_letter_sink().map(|(_, table)| table));
         // The engine reports an invalid table.
-        paths.extend(tables.filter_map(|table| registry.sink(table).ok()?.shared_directory()));
+        paths.extend(tables.filter_map(|table| registry.sink(table).ok()?.properties().shared_directory));
     }
     let directories = paths.into_iter().map(|path| JobDirectory { job, path });
     let claim = |directory: JobDirectory| match command.feature_level >= CONNECTOR_IDENTITY {

@@ -7,14 +7,14 @@
 use super::source_pause::SourcePauses;
 use super::{discovery, nested_results};
 use arrow::record_batch::RecordBatch;
-use holdfast_base::buffer_limit::BufferLimit;
 use holdfast_common::limits::{
     RESULT_OFFER_WAIT, RESULT_PAGE_BYTES, RESULT_ROW_BYTES_MAX, RESULT_WAITING_BYTES_MAX, RPC_DEADLINE,
 };
 use holdfast_common::{AttemptId, CheckpointId, JobId};
+use holdfast_dataflow::buffer_limit::BufferLimit;
 use holdfast_dataflow::connector::{
     COLLECT, Changelog, Committable, ConnectorError, ConnectorRegistry, PrepareJob, Readiness, RowKind, Sink,
-    SinkContext, SinkWriter, Source,
+    SinkContext, SinkPace, SinkProperties, SinkWriter, Source,
 };
 use holdfast_dataflow::descriptor::ConnectorDescriptor;
 use holdfast_dataflow::graph::TableSpec;
@@ -35,8 +35,6 @@ const RETRY_PAUSE: Duration = Duration::from_millis(100);
 const CHECKPOINT_WAIT: Duration = Duration::from_secs(super::checkpoints::PREPARE_DEADLINE.as_secs() / 2);
 /// The first page of all subtasks together, and their smallest.
 const PAGE_ROWS_MIN: usize = 128;
-/// Round trips that a page may take beside the target time, so that the pages of a distant or pausing client still grow.
-const ROUND_TRIPS_PER_PAGE: u32 = 2;
 /// One page is with the client while the next one fills.
 const PAGES_HELD: usize = 2;
 
@@ -73,8 +71,19 @@ impl ConnectorRegistry for WorkerConnectors {
 }
 
 impl Sink for WorkerConnectors {
-    fn changelog(&self) -> Changelog {
-        Changelog::Retract
+    fn properties(&self) -> SinkProperties {
+        SinkProperties {
+            changelog: Changelog::Retract,
+            own_key: None,
+            commits: false,
+            has_commit_deadline: false,
+            stages_output: false,
+            retracts_output: false,
+            rejects_rows: false,
+            pace: SinkPace::Server,
+            shared_directory: None,
+            location: None,
+        }
     }
 
     fn writer(&self, context: SinkContext) -> Result<Box<dyn SinkWriter>, ConnectorError> {
@@ -91,14 +100,6 @@ impl Sink for WorkerConnectors {
         }))
     }
 
-    fn writes_to_server(&self) -> bool {
-        true
-    }
-
-    fn commits(&self) -> bool {
-        false
-    }
-
     fn commit(&self, _: CheckpointId, _: &[Committable]) -> Result<(), ConnectorError> {
         Ok(())
     }
@@ -108,31 +109,11 @@ impl Sink for WorkerConnectors {
     }
 }
 
-/// Sizes a subtask's pages by the time that the client takes for them.
-struct ClientPace {
-    page_rows: BufferLimit,
-    target: Duration,
-    /// The shortest time that a page has taken. Probes would also measure the pages of other subtasks, which the client reads
-    /// in the same response, and all pages would grow without bound.
-    round_trip: Duration,
-}
-
-impl ClientPace {
-    fn new(target: Duration, parallelism: u32) -> Self {
-        let least = PAGE_ROWS_MIN.div_ceil(parallelism.max(1) as usize);
-        Self {
-            page_rows: BufferLimit::new(target, least, least..=usize::MAX / PAGES_HELD),
-            target,
-            round_trip: Duration::MAX,
-        }
-    }
-
-    fn on_page(&mut self, rows: usize, took: Duration) {
-        self.round_trip = self.round_trip.min(took);
-        self.page_rows
-            .set_target(self.target + self.round_trip * ROUND_TRIPS_PER_PAGE);
-        self.page_rows.on_write(rows, took);
-    }
+/// The rows of a subtask's page. The sink makes no probes: they would also measure the pages of other subtasks, which the client
+/// reads in the same response, and all pages would grow without bound.
+fn page_limit(target: Duration, parallelism: u32) -> BufferLimit {
+    let least = PAGE_ROWS_MIN.div_ceil(parallelism.max(1) as usize);
+    BufferLimit::new(target, least, least..=usize::MAX / PAGES_HELD)
 }
 
 /// The rows that are offered until the client has confirmed them all.
@@ -155,18 +136,18 @@ struct UnconfirmedRows {
     checkpoint: Option<CheckpointId>,
     page: Option<OfferedPage>,
     /// `None` without buffer debloating.
-    pace: Option<ClientPace>,
+    pace: Option<BufferLimit>,
 }
 
 impl UnconfirmedRows {
     fn is_full(&self) -> bool {
-        let holds_its_pages = |pace: &ClientPace| self.rows.len() >= PAGES_HELD * pace.page_rows.get();
+        let holds_its_pages = |pace: &BufferLimit| self.rows.len() >= PAGES_HELD * pace.get();
         self.bytes >= RESULT_WAITING_BYTES_MAX || self.pace.as_ref().is_some_and(holds_its_pages)
     }
 
     /// A page of the oldest rows, if there are any.
     fn next_page(&self, now: Instant) -> Option<OfferedPage> {
-        let rows_max = self.pace.as_ref().map_or(usize::MAX, |pace| pace.page_rows.get());
+        let rows_max = self.pace.as_ref().map_or(usize::MAX, BufferLimit::get);
         let mut bytes = 0;
         let fitting = self.rows.iter().take(rows_max).take_while(|row| {
             let has_space = bytes < RESULT_PAGE_BYTES;
@@ -244,7 +225,7 @@ impl ResultBuffer {
         let confirmed = waiting.first;
         let read = waiting.page.take_if(|page| page.end <= confirmed);
         if let (Some(page), Some(pace)) = (read, &mut waiting.pace) {
-            pace.on_page(page.rows, now.saturating_duration_since(page.since));
+            pace.on_unprobed_write(page.rows, now.saturating_duration_since(page.since));
         }
         self.changed.notify_all();
     }
@@ -281,7 +262,7 @@ struct CollectWriter {
 
 impl SinkWriter for CollectWriter {
     fn debloat(&mut self, target: Duration) {
-        self.outbox.lock().pace = Some(ClientPace::new(target, self.parallelism));
+        self.outbox.lock().pace = Some(page_limit(target, self.parallelism));
     }
 
     fn poll(&mut self, _now_ms: u64) -> Result<Readiness, ConnectorError> {
@@ -403,7 +384,7 @@ mod tests {
     /// The outbox of the only subtask, at the default interval of a second.
     fn paced() -> ResultBuffer {
         let outbox = ResultBuffer::default();
-        outbox.lock().pace = Some(ClientPace::new(Duration::from_millis(100), 1));
+        outbox.lock().pace = Some(page_limit(Duration::from_millis(100), 1));
         outbox
     }
 

@@ -9,11 +9,11 @@
 use holdfast_common::{CheckpointId, JobId};
 use holdfast_dataflow::compatibility::SourceEdits;
 use holdfast_dataflow::connector::{
-    Changelog, ConnectorError, Lookup, LookupContext, Replay, Source, SourceContext, SourceLag, SourcePoll,
-    SourceReader, SplitDemand, SplitState, Wake,
+    ConnectorError, Lookup, LookupContext, Replay, Source, SourceContext, SourceLag, SourcePoll,
+    SourceProperties, SourceReader, SplitDemand, SplitState, Wake,
 };
 use holdfast_dataflow::rejection::RowOrigins;
-use holdfast_dataflow::resnapshot::{SnapshotSupport, TruncateSinks};
+use holdfast_dataflow::resnapshot::TruncateSinks;
 use parking_lot::Mutex;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Weak};
@@ -113,28 +113,8 @@ struct PausableSource {
 
 #[deny(clippy::missing_trait_methods)]
 impl Source for PausableSource {
-    fn leftover(&self) -> Option<String> {
-        self.source.leftover()
-    }
-
-    fn bounded(&self) -> bool {
-        self.source.bounded()
-    }
-
-    fn changelog(&self) -> Changelog {
-        self.source.changelog()
-    }
-
-    fn snapshots(&self) -> SnapshotSupport {
-        self.source.snapshots()
-    }
-
-    fn idle_timeout(&self) -> Option<Duration> {
-        self.source.idle_timeout()
-    }
-
-    fn watermark_interval(&self) -> Option<Duration> {
-        self.source.watermark_interval()
+    fn properties(&self) -> SourceProperties {
+        self.source.properties()
     }
 
     fn reader(
@@ -156,20 +136,12 @@ impl Source for PausableSource {
         self.source.adapt_splits(context, restored, edits)
     }
 
-    fn commits_offsets(&self) -> bool {
-        self.source.commits_offsets()
-    }
-
     fn commit_offsets(&self, splits: &[SplitState]) -> Result<(), ConnectorError> {
         self.source.commit_offsets(splits)
     }
 
     fn check_replay(&self, replay: &Replay) -> Result<(), ConnectorError> {
         self.source.check_replay(replay)
-    }
-
-    fn has_lookup(&self) -> Result<bool, ConnectorError> {
-        self.source.has_lookup()
     }
 
     fn lookup(&self, keys: &[usize], context: LookupContext) -> Result<Box<dyn Lookup>, ConnectorError> {

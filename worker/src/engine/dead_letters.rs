@@ -5,7 +5,8 @@
 //! so the dead letters are prepared by a job that runs after the sink's, and those of later rows wait for the next checkpoint.
 
 use crate::operators::{
-    ErrorKind, Operator, OperatorError, OperatorSnapshot, RowTracer, SinkOperator, SnapshotError,
+    ErrorKind, Operator, OperatorError, OperatorPoll, OperatorSnapshot, RowTracer, SinkOperator,
+    SnapshotError,
 };
 use arrow::datatypes::SchemaRef;
 use arrow::record_batch::RecordBatch;
@@ -190,7 +191,7 @@ impl DeadLetters {
     }
 
     /// Writes the pending rows. Returns whether the task may take input.
-    pub(super) fn poll(&mut self, now_ms: u64) -> Result<Readiness, OperatorError> {
+    pub(super) fn poll(&mut self, now_ms: u64) -> Result<OperatorPoll, OperatorError> {
         let polled = self.sink.poll(now_ms);
         polled.map_err(|error| error.with_kind(ErrorKind::Retriable).in_operator(&self.label))
     }

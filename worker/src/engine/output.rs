@@ -466,12 +466,6 @@ impl TaskOutput {
             .for_each(|outlet| outlet.credit().grant(Grant::SMALLEST));
     }
 
-    /// Whether the task ends in a sink.
-    #[must_use]
-    pub fn is_empty(&self) -> bool {
-        self.edges.is_empty()
-    }
-
     /// The highest [`Grant::backpressure`] of the receivers that rows wait for.
     #[must_use]
     pub fn backpressure(&self) -> Option<NonZeroU8> {

@@ -4,11 +4,11 @@
 use super::api::Deployment;
 use super::dead_letters::{DeadLetterRows, DeadLetterSink, DeadLetters, dead_letter_label};
 use crate::flow::cell::TaskCell;
-use crate::operators::{Calc, OperatorError, RowTracer, operator_label};
+use crate::operators::{Calc, OperatorError, OperatorPoll, RowTracer, operator_label};
 use arrow::record_batch::RecordBatch;
 use holdfast_common::CheckpointId;
 use holdfast_dataflow::connector::{
-    ConnectorError, ConnectorRegistry, PrepareJob, Readiness, Sink, SinkContext, SinkWriter,
+    ConnectorError, ConnectorRegistry, PrepareJob, Sink, SinkContext, SinkWriter,
 };
 use holdfast_dataflow::expr::RuntimeContext;
 use holdfast_dataflow::graph::{OperatorNode, TableSpec, Vertex};
@@ -63,7 +63,7 @@ impl SinkWriter for DiscardingWriter {
 
 /// Whether a sink's rows are discarded. One that stages its output writes in a dry run too, so that its errors repeat.
 pub(super) fn is_discarded(deployment: &Deployment, sink: &dyn Sink) -> bool {
-    deployment.errors.is_dry_run && !sink.stages_output()
+    deployment.errors.is_dry_run && !sink.properties().stages_output
 }
 
 impl TaskRejections {
@@ -105,7 +105,7 @@ impl TaskRejections {
                 let rows = this.dead_letter_rows(table, target, &rejections, &context, cell);
                 let sink = DeadLetterSink {
                     uid,
-                    commits: sink.commits(),
+                    commits: sink.properties().commits,
                     sink_rows: match is_sink {
                         true => Arc::clone(&cell.counters.records_out),
                         false => Arc::default(),
@@ -149,15 +149,11 @@ impl TaskRejections {
     }
 
     /// Writes the dead letters that wait. Returns whether the task may take input.
-    pub(super) fn poll(&mut self, now_ms: u64) -> Result<Readiness, OperatorError> {
-        let mut soonest = None;
-        for dead_letters in &mut self.dead_letters {
-            let Readiness::Ready(due) = dead_letters.poll(now_ms)? else {
-                return Ok(Readiness::Full);
-            };
-            soonest = soonest.into_iter().chain(due).min();
-        }
-        Ok(Readiness::Ready(soonest))
+    pub(super) fn poll(&mut self, now_ms: u64) -> Result<OperatorPoll, OperatorError> {
+        let mut tables = self.dead_letters.iter_mut();
+        tables.try_fold(OperatorPoll::default(), |all, table| {
+            Ok(all.and(table.poll(now_ms)?))
+        })
     }
 
     /// The row that the sink holds, or else a dead-letter table.
@@ -249,7 +245,7 @@ fn tracer(
     });
     let calcs: Vec<_> = calcs.collect();
     let remembers = match rest.get(calcs.len()).map(|node| &node.spec) {
-        Some(OperatorSpec::Sink(table)) => registry.sink(table)?.rejects_rows(),
+        Some(OperatorSpec::Sink(table)) => registry.sink(table)?.properties().rejects_rows,
         _ => false,
     };
     let label = |node: &OperatorNode| operator_label(&node.name, &node.lines);

@@ -13,11 +13,12 @@ use crate::flow::debloat::{Debloater, Debloating, WaitReason};
 use crate::flow::event::Barrier;
 use crate::flow::meter::Stopwatch;
 use crate::flow::rounds::Rounds;
-use crate::operators::{Chain, Collector, OperatorError, OperatorFailure, Recipients, SourceHead};
+use crate::operators::{
+    Chain, Collector, OperatorError, OperatorFailure, OperatorPoll, Recipients, SourceHead, TaskNotice,
+};
 use holdfast_common::CheckpointId;
 use holdfast_common::clock::SharedClock;
 use holdfast_common::limits::TASK_POLLS_PER_STEP;
-use holdfast_dataflow::connector::Readiness;
 use holdfast_dataflow::resnapshot::SnapshotMarker;
 use holdfast_proto::control::TaskStatus;
 use std::sync::Arc;
@@ -57,6 +58,13 @@ impl Activity {
             Self::Worked | Self::AwaitsWake => None,
         }
     }
+}
+
+/// Why a task cannot work.
+struct TaskWait {
+    reason: WaitReason,
+    /// When its next timer is due.
+    timeout: Option<Duration>,
 }
 
 /// Where a task's rows come from.
@@ -153,13 +161,8 @@ pub struct TaskParts {
 impl StreamTask {
     /// A task that has not started.
     #[must_use]
-    pub fn new(mut parts: TaskParts) -> Self {
+    pub fn new(parts: TaskParts) -> Self {
         let debloater = parts.debloating.map(|settings| {
-            parts.chain.debloat(Duration::from_millis(settings.target_ms));
-            // A dry run uploads nothing.
-            if let Some(interval) = settings.upload_interval.filter(|_| !parts.is_dry_run) {
-                parts.chain.throttle_uploads(interval);
-            }
             if settings.starts_small {
                 parts.output.start_small();
             }
@@ -249,123 +252,127 @@ impl StreamTask {
     /// completion.
     pub fn close(mut self) {
         for mail in self.cell.receive() {
-            if let Mail::CheckpointComplete(checkpoint) = mail {
-                self.notify_checkpoint_complete(checkpoint);
+            if let Mail::CheckpointComplete(checkpoint) = mail
+                && let Err(error) = self.notify_checkpoint_complete(checkpoint)
+            {
+                tracing::warn!(task = %self.cell.id, %error, "an operator failed while its task was closed");
             }
         }
     }
 
-    /// Reads the clock. Operators learn of a step before they see the time after it.
+    /// Reads the clock, in microseconds. Operators learn of a step before they see the time after it.
     fn read_clock(&mut self) -> Result<u64, OperatorError> {
         loop {
-            let now_ms = self.clock.now_ms();
+            let now_us = self.clock.now_us();
             let stepped_ms = self.clock.stepped_ms();
             if std::mem::replace(&mut self.stepped_ms, stepped_ms) == stepped_ms {
-                return Ok(now_ms);
+                return Ok(now_us);
             }
             self.chain.on_clock_step(self.clock.now_ms())?;
         }
     }
 
     fn try_step(&mut self, polls_max: usize) -> Result<StepOutcome, OperatorError> {
-        let now_ms = self.read_clock()?;
+        let now_us = self.read_clock()?;
+        let now_ms = now_us / 1000;
         if let Some(debloater) = &mut self.debloater {
-            debloater.on_step(now_ms);
+            debloater.on_step(now_us);
         }
         self.read_mail()?;
         self.rejections.report_blocked_row(&self.cell, now_ms);
-        for polled in 0..polls_max {
-            let watch = self.chain.watch();
-            watch.switch(watch.last());
-            if !self.output.flush(now_ms)? {
-                if let Some(factor) = self.output.backpressure() {
-                    self.begin_wait(WaitReason::Receiver(factor));
-                }
-                return Ok(StepOutcome::Blocked);
+        let (mut units, mut wait) = (0, None);
+        while units < polls_max {
+            wait = self.work(now_ms)?;
+            if wait.is_some() {
+                break;
             }
-            let Readiness::Ready(sink_due) = self.chain.poll(now_ms)? else {
-                // A lookup's wait does not count: it is for round trips, which smaller batches would only multiply.
-                if self.chain.is_function_full() {
-                    self.begin_wait(WaitReason::Function);
-                } else if self.output.is_empty() && self.chain.is_last_full() {
-                    self.begin_wait(WaitReason::Sink);
-                }
-                return Ok(StepOutcome::Blocked);
-            };
-            let Readiness::Ready(dead_letters_due) = self.rejections.poll(now_ms)? else {
-                return Ok(StepOutcome::Blocked);
-            };
-            // The rows before a barrier are part of its checkpoint anyway, so holding them back would only delay it.
-            if let Some(pause) = self.chain.upload_pause(now_ms)
-                && self.flushing.is_none()
-                && self.due_trigger().is_none()
-            {
-                self.begin_wait(WaitReason::Sink);
-                let wait = sink_due
-                    .into_iter()
-                    .chain(dead_letters_due)
-                    .fold(pause, Duration::min);
-                return Ok(StepOutcome::Throttled(wait));
-            }
-            let activity = self.poll(now_ms)?;
-            if activity != Activity::Worked {
-                let linger = self.output.on_out_of_work(now_ms);
-                let linger = linger.map(|l| Duration::from_millis(l.max(1)));
-                let wait = [
-                    activity.timeout(),
-                    linger,
-                    sink_due,
-                    dead_letters_due,
-                    self.next_round_in(now_ms),
-                ]
-                .into_iter()
-                .flatten()
-                .min();
-                self.count_late();
-                return Ok(if polled == 0 {
-                    self.begin_wait(WaitReason::Input);
-                    StepOutcome::Idle(wait)
-                } else {
-                    StepOutcome::Busy
-                });
-            }
-            if let (Some(debloater), Some(time)) = (&mut self.debloater, self.chain.take_blocked_time())
-                && debloater.on_blocked(time)
-            {
+            units += 1;
+            if self.debloater.as_ref().is_some_and(Debloater::times_each_unit) && self.count_work() {
                 break;
             }
         }
+        if units > 0 {
+            self.count_work();
+        }
         self.count_late();
-        Ok(StepOutcome::Busy)
+        // A task that has worked looks for input once more before it sleeps.
+        let Some(TaskWait { reason, timeout }) =
+            wait.filter(|wait| units == 0 || wait.reason != WaitReason::Input)
+        else {
+            return Ok(StepOutcome::Busy);
+        };
+        if let Some(debloater) = &mut self.debloater {
+            debloater.on_wait(reason);
+        }
+        Ok(match reason {
+            WaitReason::Input => StepOutcome::Idle(timeout),
+            WaitReason::Throttled(pause) => {
+                StepOutcome::Throttled(timeout.map_or(pause, |timeout| timeout.min(pause)))
+            }
+            WaitReason::Full | WaitReason::Call { .. } | WaitReason::Receiver(_) => StepOutcome::Blocked,
+        })
     }
 
-    fn begin_wait(&mut self, wait: WaitReason) {
-        if let Some(debloater) = &mut self.debloater {
-            debloater.on_wait(wait, self.clock.now_ms());
+    /// Does one unit of work, or returns what the task must wait for.
+    fn work(&mut self, now_ms: u64) -> Result<Option<TaskWait>, OperatorError> {
+        let watch = self.chain.watch();
+        watch.switch(watch.last());
+        let OperatorPoll {
+            wait,
+            timer,
+            held_rows,
+        } = match self.output.flush(now_ms)? {
+            true => self.chain.poll(now_ms)?.and(self.rejections.poll(now_ms)?),
+            false => OperatorPoll::waiting(Some(WaitReason::Receiver(self.output.backpressure()))),
+        };
+        match wait {
+            Some(WaitReason::Throttled(_)) if self.flushing.is_some() || self.due_trigger().is_some() => {}
+            Some(reason) => {
+                return Ok(Some(TaskWait {
+                    reason,
+                    timeout: timer,
+                }));
+            }
+            None => {}
         }
+        let activity = self.poll(held_rows, now_ms)?;
+        if activity == Activity::Worked {
+            return Ok(None);
+        }
+        let linger = self.output.on_out_of_work(now_ms);
+        let linger = linger.map(|linger_ms| Duration::from_millis(linger_ms.max(1)));
+        let timeouts = [activity.timeout(), linger, timer, self.next_round_in(now_ms)];
+        Ok(Some(TaskWait {
+            reason: WaitReason::Input,
+            timeout: timeouts.into_iter().flatten().min(),
+        }))
+    }
+
+    /// See [`Debloater::on_worked`].
+    fn count_work(&mut self) -> bool {
+        (self.debloater.as_mut()).is_some_and(|debloater| debloater.on_worked(self.clock.now_us()))
     }
 
     /// Fits the task's buffers to its backpressure, before it takes input. `Some` if it has to pause first.
-    fn debloat(&mut self, now_ms: u64) -> Option<Duration> {
-        if self.debloater.as_mut()?.update() {
-            self.apply_limit();
+    fn debloat(&mut self, held_rows: usize, now_ms: u64) -> Result<Option<Duration>, OperatorError> {
+        if self.debloater.as_mut().is_some_and(Debloater::update) {
+            self.apply_limit()?;
         }
-        let pause_ms = self
-            .debloater
-            .as_mut()?
-            .pause_left_ms(self.chain.held_rows(), now_ms);
-        pause_ms.map(Duration::from_millis)
+        let pause_ms =
+            (self.debloater.as_mut()).and_then(|debloater| debloater.pause_left_ms(held_rows, now_ms));
+        Ok(pause_ms.map(Duration::from_millis))
     }
 
-    fn apply_limit(&mut self) {
+    fn apply_limit(&mut self) -> Result<(), OperatorError> {
         let Some(debloater) = &self.debloater else {
-            return;
+            return Ok(());
         };
-        self.chain.limit_mini_batches(debloater.mini_batch_rows());
         match &mut self.head {
             TaskInput::Source(_, head) => head.set_batch_rows(debloater.source_batch_rows()),
             TaskInput::Inputs(gate) => gate.grant(debloater.grants()),
         }
+        self.chain
+            .notify(TaskNotice::MiniBatchLimit(debloater.mini_batch_rows()))
     }
 
     fn count_late(&mut self) {
@@ -381,7 +388,7 @@ impl StreamTask {
                 Mail::Start => {
                     if self.phase == TaskPhase::Created {
                         self.phase = TaskPhase::Running;
-                        self.apply_limit();
+                        self.apply_limit()?;
                         self.repeat_watermark();
                         if self.cell.set_status(TaskStatus::Running) {
                             self.events.status(&self.cell.id, TaskStatus::Running, None);
@@ -397,7 +404,7 @@ impl StreamTask {
                     }
                 }
                 Mail::ReleaseAlignment => self.release_alignment(),
-                Mail::CheckpointComplete(checkpoint) => self.notify_checkpoint_complete(checkpoint),
+                Mail::CheckpointComplete(checkpoint) => self.notify_checkpoint_complete(checkpoint)?,
                 Mail::Prepared {
                     checkpoint,
                     sink_uid,
@@ -406,7 +413,7 @@ impl StreamTask {
                     for dead_letters in &mut self.rejections.dead_letters {
                         dead_letters.prepared(&sink_uid, checkpoint, &committables);
                     }
-                    self.chain.prepared(&sink_uid, checkpoint, committables);
+                    self.chain.prepared(&sink_uid, checkpoint, &committables)?;
                 }
                 Mail::Fail(reason) => return Err(OperatorFailure::Aborted(reason).into()),
             }
@@ -414,8 +421,8 @@ impl StreamTask {
         Ok(())
     }
 
-    /// Does one unit of work, if there is any.
-    fn poll(&mut self, now_ms: u64) -> Result<Activity, OperatorError> {
+    /// Does one unit of work, if there is any. No operator waits, and they hold `held_rows` for later input.
+    fn poll(&mut self, held_rows: usize, now_ms: u64) -> Result<Activity, OperatorError> {
         if self.chain.is_busy() {
             if !self.advance_checkpoint_early(now_ms)? {
                 self.chain.resume(&mut self.output)?;
@@ -451,7 +458,7 @@ impl StreamTask {
                 Some(checkpoint) => self.on_trigger(checkpoint).map(|()| Activity::Worked),
                 None => Ok(Activity::AwaitsWake),
             },
-            TaskPhase::Created | TaskPhase::Running => match (self.debloat(now_ms), &self.head) {
+            TaskPhase::Created | TaskPhase::Running => match (self.debloat(held_rows, now_ms)?, &self.head) {
                 (Some(pause), _) => Ok(Activity::WaitsFor(pause)),
                 (None, TaskInput::Source(..)) => self.poll_source(now_ms),
                 (None, TaskInput::Inputs(_)) => self.poll_input(now_ms),
@@ -481,7 +488,7 @@ impl StreamTask {
             return Ok(false);
         }
         self.rounds = Some(rounds);
-        self.chain.on_rounds(rounds);
+        self.chain.notify(TaskNotice::Rounds(rounds))?;
         self.output.rounds(rounds)?;
         Ok(true)
     }

@@ -37,8 +37,8 @@ pub fn charge_of(bytes: usize) -> u32 {
 pub struct Grant {
     /// The rows that fill the window.
     pub rows: u32,
-    /// Present if the receiver waits for a sink or a function, so that a wait for the receiver counts as one for those. The
-    /// number is the factor by which a function's latency has lengthened the receiver's target time.
+    /// Present if the receiver is slow or backpressured itself, so that a wait for it counts as backpressure. The number is the
+    /// factor by which a latency has lengthened the receiver's target time.
     pub backpressure: Option<NonZeroU8>,
 }
 
@@ -61,7 +61,7 @@ impl Grant {
         (self.rows as usize / 2).max(1)
     }
 
-    /// How many of a batch's rows are sent first. Before a function with a long latency, a batch that fits the window stays
+    /// How many of a batch's rows are sent first. Before a call with a long latency, a batch that fits the window stays
     /// whole, because its small rest would cost a further call.
     #[must_use]
     pub fn first_rows(self, rows: usize) -> usize {

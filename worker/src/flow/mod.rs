@@ -11,6 +11,5 @@ pub mod partials;
 mod pauses;
 mod rates;
 pub mod rounds;
-pub mod upload_throttle;
 pub mod wake_condition;
 pub mod waker;

@@ -3,7 +3,7 @@
 use super::OperatorFailure;
 use super::calc_by_key;
 use super::registry::{BuildError, OperatorContext, OperatorFactory};
-use super::{Collector, Operator, OperatorError, batch_of};
+use super::{Collector, Operator, OperatorError, ProcessingTime, RuntimeProperties, batch_of};
 use crate::state::{KeyedState, StateError};
 use arrow::array::{Array, ArrayRef, AsArray, BooleanArray};
 use arrow::record_batch::RecordBatch;
@@ -120,6 +120,15 @@ fn as_condition(expr: &ExprRef, values: &ArrayRef) -> Result<BooleanArray, Opera
 }
 
 impl Operator for Calc {
+    fn properties(&self) -> RuntimeProperties {
+        RuntimeProperties {
+            processing_time: ProcessingTime::Unused,
+            reached_ms: None,
+            can_pause: false,
+            is_buffering: false,
+        }
+    }
+
     fn state(&mut self) -> Option<&mut dyn KeyedState> {
         None
     }

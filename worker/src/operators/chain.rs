@@ -2,16 +2,16 @@
 //! triggers is emitted, so that a large window firing is spread over many steps. The first operator may pause between
 //! batches, so that a barrier can pass.
 
-use super::{Collector, END_WATERMARK, Operator, OperatorError, OperatorSnapshot, Recipients, SnapshotError};
+use super::{
+    Collector, END_WATERMARK, Operator, OperatorError, OperatorPoll, OperatorSnapshot, Recipients,
+    SnapshotError, TaskNotice,
+};
 use crate::flow::meter::{Meters, Stopwatch};
-use crate::flow::rounds::Rounds;
 use holdfast_common::CheckpointId;
-use holdfast_dataflow::connector::{Committable, Readiness};
+use holdfast_dataflow::connector::Committable;
 use holdfast_dataflow::expr::CurrentWatermark;
 use holdfast_dataflow::operator::EventTimeRole;
-use holdfast_dataflow::resnapshot::SnapshotMarker;
 use holdfast_dataflow::rows::RowBatch;
-use std::time::Duration;
 
 /// An operator with the identity of its state.
 pub struct ChainNode {
@@ -39,6 +39,12 @@ impl ChainNode {
             _ => input_ms,
         }
     }
+
+    fn notify(&mut self, notice: TaskNotice<'_>) -> Result<(), OperatorError> {
+        self.operator
+            .on_notice(notice)
+            .map_err(|e| e.in_operator(&self.label))
+    }
 }
 
 /// The operators of one task, from first to last.
@@ -49,8 +55,6 @@ pub struct Chain {
     /// The index of the first node among the vertex's operators; a source precedes it.
     first: usize,
     watch: Stopwatch,
-    is_last_full: bool,
-    is_function_full: bool,
 }
 
 /// The rest of a chain as a collector.
@@ -109,8 +113,6 @@ impl Chain {
             nodes,
             advancing: None,
             watch: Stopwatch::new(meters),
-            is_last_full: false,
-            is_function_full: false,
         }
     }
 
@@ -133,15 +135,16 @@ impl Chain {
         };
         let is_due = |node: &ChainNode| node.operator.has_more();
         let has_watermark = matches!(self.advancing, None | Some((1, _)));
-        has_watermark && is_due(first) && !rest.iter().any(is_due) && first.operator.can_pause()
+        has_watermark && is_due(first) && !rest.iter().any(is_due) && first.operator.properties().can_pause
     }
 
     /// The time that a restore continues from, given the inputs' watermark.
     #[must_use]
     pub fn time_reached(&self, input_ms: i64) -> i64 {
-        self.nodes
-            .first()
-            .map_or(input_ms, |first| first.operator.time_reached(input_ms))
+        let first = self.nodes.first();
+        first
+            .and_then(|first| first.operator.properties().reached_ms)
+            .unwrap_or(input_ms)
     }
 
     /// Takes rows of one of the first operator's inputs.
@@ -168,7 +171,7 @@ impl Chain {
     pub fn flush(&mut self) {
         for node in &mut self.nodes {
             node.operator.flush();
-            if node.operator.has_more() && !node.operator.can_pause() {
+            if node.operator.has_more() && !node.operator.properties().can_pause {
                 break;
             }
         }
@@ -183,7 +186,7 @@ impl Chain {
             if let Some(state) = node.operator.state() {
                 state.on_clock_step();
             }
-            if node.operator.processing_time().is_far_ahead(now_ms) {
+            if node.operator.properties().processing_time.is_far_ahead(now_ms) {
                 return Err(
                     OperatorError::from(super::OperatorFailure::ClockSetBack).in_operator(&node.label)
                 );
@@ -192,59 +195,12 @@ impl Chain {
         Ok(())
     }
 
-    /// See [`Operator::is_buffering`].
+    /// See [`super::RuntimeProperties::is_buffering`].
     #[must_use]
     pub fn is_buffering(&self) -> bool {
-        self.nodes.iter().any(|node| node.operator.is_buffering())
-    }
-
-    /// See [`Operator::debloat`].
-    pub fn debloat(&mut self, target: Duration) {
         self.nodes
-            .iter_mut()
-            .for_each(|node| node.operator.debloat(target));
-    }
-
-    /// See [`Operator::throttle_uploads`].
-    pub fn throttle_uploads(&mut self, interval: Duration) {
-        if let Some(last) = self.nodes.last_mut() {
-            last.operator.throttle_uploads(interval);
-        }
-    }
-
-    /// See [`Operator::upload_pause`].
-    pub fn upload_pause(&mut self, now_ms: u64) -> Option<Duration> {
-        self.nodes.last_mut()?.operator.upload_pause(now_ms)
-    }
-
-    /// See [`Operator::limit_mini_batches`].
-    pub fn limit_mini_batches(&mut self, rows_max: usize) {
-        self.nodes
-            .iter_mut()
-            .for_each(|node| node.operator.limit_mini_batches(rows_max));
-    }
-
-    /// See [`Operator::take_blocked_time`].
-    pub fn take_blocked_time(&mut self) -> Option<Duration> {
-        self.nodes.last_mut()?.operator.take_blocked_time()
-    }
-
-    /// See [`Operator::held_rows`].
-    #[must_use]
-    pub fn held_rows(&self) -> usize {
-        self.nodes.last().map_or(0, |last| last.operator.held_rows())
-    }
-
-    /// After [`Self::poll`] has returned `Full`: whether that was the last operator.
-    #[must_use]
-    pub fn is_last_full(&self) -> bool {
-        self.is_last_full
-    }
-
-    /// After [`Self::poll`] has returned `Full`: whether that was an operator that [`Operator::waits_for_each_row`].
-    #[must_use]
-    pub fn is_function_full(&self) -> bool {
-        self.is_function_full
+            .iter()
+            .any(|node| node.operator.properties().is_buffering)
     }
 
     /// See [`Operator::poll_close`]. As in Flink, the functions of one task close one after the other.
@@ -261,33 +217,28 @@ impl Chain {
         })
     }
 
-    /// See [`Operator::on_rounds`].
-    pub fn on_rounds(&mut self, rounds: Rounds) {
-        self.nodes
-            .iter_mut()
-            .for_each(|node| node.operator.on_rounds(rounds));
-    }
-
-    /// See [`Operator::end_replay`].
+    /// Tells every operator.
     ///
     /// # Errors
     /// The attempt fails.
-    pub fn end_replay(&mut self) -> Result<(), OperatorError> {
-        self.nodes
-            .iter_mut()
-            .try_for_each(|node| node.operator.end_replay().map_err(|e| e.in_operator(&node.label)))
+    pub fn notify(&mut self, notice: TaskNotice<'_>) -> Result<(), OperatorError> {
+        self.nodes.iter_mut().try_for_each(|node| node.notify(notice))
     }
 
-    /// See [`Operator::on_marker`]. Only the first operator can have state.
+    /// Gives the operator with this uid the result of its prepare job.
     ///
     /// # Errors
     /// The attempt fails.
-    pub fn on_marker(&mut self, marker: SnapshotMarker) -> Result<(), OperatorError> {
-        let Some(first) = self.nodes.first_mut() else {
-            return Ok(());
-        };
-        let done = first.operator.on_marker(marker);
-        done.map_err(|e| e.in_operator(&first.label))
+    pub fn prepared(
+        &mut self,
+        uid: &str,
+        checkpoint: CheckpointId,
+        committables: &[Committable],
+    ) -> Result<(), OperatorError> {
+        let node = self.nodes.iter_mut().find(|node| node.uid == uid);
+        node.map_or(Ok(()), |node| {
+            node.notify(TaskNotice::Prepared(checkpoint, committables))
+        })
     }
 
     /// Event time has advanced; [`Self::resume`] does the rest.
@@ -310,7 +261,10 @@ impl Chain {
     pub fn resume(&mut self, out: &mut dyn Collector) -> Result<(), OperatorError> {
         // An operator that has paused gets a new watermark before it continues.
         let is_news = matches!(self.advancing, Some((0, _)))
-            && self.nodes.first().is_some_and(|n| n.operator.can_pause());
+            && self
+                .nodes
+                .first()
+                .is_some_and(|n| n.operator.has_more() && n.operator.properties().can_pause);
         if let Some(at) = self
             .nodes
             .iter()
@@ -353,29 +307,24 @@ impl Chain {
         Ok(())
     }
 
-    /// Whether every operator takes rows, and the earliest time that one of them waits for.
+    /// Polls the operators, up to the first one that waits.
     ///
     /// # Errors
     /// The attempt fails.
-    pub fn poll(&mut self, now_ms: u64) -> Result<Readiness, OperatorError> {
-        let mut soonest = None;
+    pub fn poll(&mut self, now_ms: u64) -> Result<OperatorPoll, OperatorError> {
+        let mut all = OperatorPoll::default();
         for (index, node) in (self.first..).zip(&mut self.nodes) {
             self.watch.switch(index);
-            let readiness = node
-                .operator
-                .poll(now_ms)
-                .map_err(|e| e.in_operator(&node.label))?;
-            let Readiness::Ready(again) = readiness else {
-                self.is_last_full = index == self.watch.last();
-                self.is_function_full = node.operator.waits_for_each_row();
-                return Ok(Readiness::Full);
-            };
-            soonest = match (soonest, again) {
-                (Some(a), Some(b)) => Some(std::cmp::min(a, b)),
-                (a, b) => a.or(b),
-            };
+            all = all.and(
+                node.operator
+                    .poll(now_ms)
+                    .map_err(|e| e.in_operator(&node.label))?,
+            );
+            if all.wait.is_some() {
+                break;
+            }
         }
-        Ok(Readiness::Ready(soonest))
+        Ok(all)
     }
 
     /// Captures every operator's state, with its uid.
@@ -406,20 +355,6 @@ impl Chain {
     pub fn history_of(&self, uid: &str) -> Vec<u8> {
         let node = self.nodes.iter().find(|node| node.uid == uid);
         node.map(|node| node.history.clone()).unwrap_or_default()
-    }
-
-    /// A checkpoint is complete in the log.
-    pub fn notify_checkpoint_complete(&mut self, checkpoint: CheckpointId) {
-        for node in &mut self.nodes {
-            node.operator.notify_checkpoint_complete(checkpoint);
-        }
-    }
-
-    /// The result of a prepare job.
-    pub fn prepared(&mut self, uid: &str, checkpoint: CheckpointId, committables: Vec<Committable>) {
-        if let Some(node) = self.nodes.iter_mut().find(|n| n.uid == uid) {
-            node.operator.prepared(checkpoint, committables);
-        }
     }
 
     /// Rows dropped because they came too late, since the last call.

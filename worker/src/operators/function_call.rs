@@ -19,12 +19,12 @@ use super::calc::condition;
 use super::origins::shortest_prefix;
 use super::registry::{BuildError, OperatorContext, OperatorFactory};
 use super::user_aggregate::over_lists;
-use super::{Collector, Operator, OperatorError, batch_of};
+use super::{Collector, Operator, OperatorError, OperatorPoll, ProcessingTime, RuntimeProperties, batch_of};
+use crate::flow::debloat::WaitReason;
 use crate::state::KeyedState;
 use arrow::array::{ArrayRef, BooleanArray};
 use arrow::datatypes::{Field, Schema, SchemaRef};
 use arrow::record_batch::RecordBatch;
-use holdfast_dataflow::connector::Readiness;
 use holdfast_dataflow::operator::{CallOutput, FunctionCallSpec};
 use holdfast_dataflow::retractions::RetractionRule;
 use holdfast_dataflow::rows::RowBatch;
@@ -85,12 +85,6 @@ impl FunctionCallOperator {
         let row = end.checked_sub(1)?;
         Some(self.prepare(rows.slice(row, 1)).err()?.at_row(row))
     }
-
-    /// Whether the first batch cannot go on before a reply arrives.
-    fn awaits_reply(&self) -> bool {
-        let first = self.waiting.front();
-        self.reply.is_none() && first.is_some_and(|first| first.request.num_rows() > 0)
-    }
 }
 
 fn true_rows(keep: &BooleanArray) -> Vec<usize> {
@@ -100,6 +94,15 @@ fn true_rows(keep: &BooleanArray) -> Vec<usize> {
 }
 
 impl Operator for FunctionCallOperator {
+    fn properties(&self) -> RuntimeProperties {
+        RuntimeProperties {
+            processing_time: ProcessingTime::Unused,
+            reached_ms: None,
+            can_pause: false,
+            is_buffering: false,
+        }
+    }
+
     fn state(&mut self) -> Option<&mut dyn KeyedState> {
         None
     }
@@ -120,22 +123,19 @@ impl Operator for FunctionCallOperator {
     }
 
     /// It also polls an idle channel, so that a failed runner fails the task while no row arrives.
-    fn poll(&mut self, _now_ms: u64) -> Result<Readiness, OperatorError> {
+    fn poll(&mut self, _now_ms: u64) -> Result<OperatorPoll, OperatorError> {
         if self.reply.is_none() {
             self.reply = self.channel.poll()?;
         }
-        Ok(match self.awaits_reply() {
-            true => Readiness::Full,
-            false => Readiness::Ready(None),
-        })
+        let rows = self.waiting.front().map_or(0, |first| first.request.num_rows());
+        let awaits_reply = self.reply.is_none() && rows > 0;
+        Ok(OperatorPoll::waiting(
+            awaits_reply.then_some(WaitReason::Call { rows }),
+        ))
     }
 
     fn poll_close(&mut self) -> Result<bool, OperatorError> {
         Ok(self.channel.poll_close()?)
-    }
-
-    fn waits_for_each_row(&self) -> bool {
-        true
     }
 
     fn has_more(&self) -> bool {

@@ -15,7 +15,10 @@ mod stored;
 use super::backfill::Backfill;
 use super::conversions::AggregateConversions;
 use super::unknown_retractions::UnknownRetractions;
-use super::{Collector, END_WATERMARK, Operator, OperatorError, batch_of};
+use super::{
+    Collector, END_WATERMARK, Operator, OperatorError, ProcessingTime, RuntimeProperties, TaskNotice,
+    batch_of,
+};
 use crate::aggregates::{
     AggregateCall, Direction, ResultBuilder, RetractableAccumulator, can_retract, merge_into_group,
 };
@@ -420,6 +423,15 @@ impl GroupAggregate {
 }
 
 impl Operator for GroupAggregate {
+    fn properties(&self) -> RuntimeProperties {
+        RuntimeProperties {
+            processing_time: ProcessingTime::Unused,
+            reached_ms: None,
+            can_pause: false,
+            is_buffering: !self.held.is_empty(),
+        }
+    }
+
     fn state(&mut self) -> Option<&mut dyn KeyedState> {
         Some(&mut self.groups)
     }
@@ -497,12 +509,11 @@ impl Operator for GroupAggregate {
         out.emit(self.emitted(&rows, &applied)?)
     }
 
-    fn limit_mini_batches(&mut self, rows_max: usize) {
-        self.next_held_rows_max = rows_max;
-    }
-
-    fn is_buffering(&self) -> bool {
-        !self.held.is_empty()
+    fn on_notice(&mut self, notice: TaskNotice<'_>) -> Result<(), OperatorError> {
+        if let TaskNotice::MiniBatchLimit(rows_max) = notice {
+            self.next_held_rows_max = rows_max;
+        }
+        Ok(())
     }
 
     fn flush(&mut self) {

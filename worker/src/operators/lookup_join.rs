@@ -15,14 +15,17 @@
 
 use super::calc::condition;
 use super::registry::{BuildError, OperatorContext, OperatorFactory};
-use super::{Collector, Operator, OperatorError, batch_of, fan_out};
+use super::{
+    Collector, Operator, OperatorError, OperatorPoll, ProcessingTime, RuntimeProperties, batch_of, fan_out,
+};
+use crate::flow::debloat::WaitReason;
 use crate::state::KeyedState;
 use arrow::array::{ArrayRef, ListArray, StructArray, UInt32Array, new_null_array};
 use arrow::buffer::OffsetBuffer;
 use arrow::compute::{take, take_arrays};
 use arrow::datatypes::{DataType, Field, Schema, SchemaRef};
 use arrow::record_batch::RecordBatch;
-use holdfast_dataflow::connector::{ConnectorError, Lookup, LookupResult, Readiness};
+use holdfast_dataflow::connector::{ConnectorError, Lookup, LookupResult};
 use holdfast_dataflow::connector::{LookupContext, SinkContext};
 use holdfast_dataflow::expr::RuntimeContext;
 use holdfast_dataflow::operator::LookupJoinSpec;
@@ -218,6 +221,15 @@ impl LookupJoin {
 }
 
 impl Operator for LookupJoin {
+    fn properties(&self) -> RuntimeProperties {
+        RuntimeProperties {
+            processing_time: ProcessingTime::Unused,
+            reached_ms: None,
+            can_pause: false,
+            is_buffering: false,
+        }
+    }
+
     fn state(&mut self) -> Option<&mut dyn KeyedState> {
         None
     }
@@ -244,14 +256,14 @@ impl Operator for LookupJoin {
         }
     }
 
-    fn poll(&mut self, _now_ms: u64) -> Result<Readiness, OperatorError> {
+    fn poll(&mut self, _now_ms: u64) -> Result<OperatorPoll, OperatorError> {
         if self.found.is_none() {
             self.found = self.lookup.poll_result().map_err(failed)?;
         }
-        Ok(match self.has_more() && self.found.is_none() {
-            true => Readiness::Full,
-            false => Readiness::Ready(None),
-        })
+        let asked = self.waiting.front().filter(|_| self.found.is_none());
+        Ok(OperatorPoll::waiting(
+            asked.map(|asked| WaitReason::Call { rows: asked.len() }),
+        ))
     }
 
     fn has_more(&self) -> bool {
@@ -385,9 +397,9 @@ mod tests {
                 let rows = RowBatch::new(numbers(&[keys]), keys.iter().copied().map(kind).collect());
                 join.on_rows(0, rows, &mut got).unwrap();
             }
-            assert_eq!(join.poll(0).unwrap(), Readiness::Full);
+            assert_eq!(join.poll(0).unwrap().wait, Some(WaitReason::Call { rows: 5 }));
             while join.has_more() {
-                if !matches!(join.poll(0), Ok(Readiness::Full)) {
+                if join.poll(0).unwrap().wait.is_none() {
                     join.drain(&mut got).unwrap();
                 }
             }

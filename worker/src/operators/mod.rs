@@ -51,13 +51,14 @@ pub use upsert::UpsertBuffer;
 pub use watermark_alignment::{AlignedSubtask, AlignmentGroups};
 pub use window::{GroupTimes, WindowAggregate, WindowAssign, WindowEnds};
 
+use crate::flow::debloat::WaitReason;
 use crate::flow::rounds::Rounds;
 use crate::state::{KeyedCapture, KeyedState, RestoredState, StateError};
 use arrow::array::ArrayRef;
 use arrow::datatypes::SchemaRef;
 use arrow::record_batch::{RecordBatch, RecordBatchOptions};
 use holdfast_common::CheckpointId;
-use holdfast_dataflow::connector::{Committable, PrepareJob, Readiness};
+use holdfast_dataflow::connector::{Committable, PrepareJob};
 use holdfast_dataflow::resnapshot::SnapshotMarker;
 use holdfast_dataflow::rows::RowBatch;
 use holdfast_proto::snapshot::KeyGroupState;
@@ -146,8 +147,85 @@ pub enum SnapshotError {
     Failed(OperatorError),
 }
 
+/// What a running operator declares to its task. The fields have no defaults, so that no operator can overlook one. What follows
+/// from the plan alone is in [`holdfast_dataflow::operator::OperatorProperties`].
+#[derive(Debug, Clone, Copy)]
+pub struct RuntimeProperties {
+    /// The greatest time that [`Operator::on_clock`] has got, if results depend on it.
+    pub processing_time: ProcessingTime,
+    /// The time that a restore continues from, if that is not the inputs' watermark. All output that was due by it is emitted.
+    pub reached_ms: Option<i64>,
+    /// Whether its due output may wait, so that the first operator of a chain takes input up to a barrier and is captured.
+    pub can_pause: bool,
+    /// Whether it holds input rows that it has not processed yet, as in a mini-batch. Their round is not over.
+    pub is_buffering: bool,
+}
+
+/// The result of [`Operator::poll`], or of polling several operators.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+pub struct OperatorPoll {
+    /// Why the task can neither give the operator rows nor drain it.
+    pub wait: Option<WaitReason>,
+    /// The operator must be polled again after this time at the latest.
+    pub timer: Option<Duration>,
+    /// The rows that wait for later input, as in an upsert buffer. The task slows down while they grow.
+    pub held_rows: usize,
+}
+
+impl OperatorPoll {
+    /// Of an operator without a timer and without held rows.
+    #[must_use]
+    pub fn waiting(wait: Option<WaitReason>) -> Self {
+        Self {
+            wait,
+            ..Self::default()
+        }
+    }
+
+    /// Both results together. If both wait, the reason is that of `next`.
+    #[must_use]
+    pub fn and(self, next: Self) -> Self {
+        Self {
+            wait: next.wait.or(self.wait),
+            timer: self.timer.into_iter().chain(next.timer).min(),
+            held_rows: self.held_rows + next.held_rows,
+        }
+    }
+}
+
+/// What a task tells all its operators. Most of them need none of it.
+#[derive(Debug, Clone, Copy)]
+pub enum TaskNotice<'a> {
+    /// Mini-batches that begin from now on collect no more rows than this.
+    MiniBatchLimit(usize),
+    /// The rounds of the task's input have advanced.
+    Rounds(Rounds),
+    /// See [`holdfast_dataflow::connector::SinkWriter::end_replay`]. No output is due.
+    EndOfReplay,
+    /// The source of the rows has sent a marker ([`holdfast_dataflow::graph::JobGraph::marker_edges`]). No output is due.
+    Marker(SnapshotMarker),
+    /// The result of a prepare job. Only the operator that has made the job gets it.
+    Prepared(CheckpointId, &'a [Committable]),
+    /// A checkpoint is complete in the log.
+    CheckpointComplete(CheckpointId),
+}
+
+/// Polls an operator that does not wait: maintains its state, and advances its processing time.
+fn maintain(operator: &mut (impl Operator + ?Sized), now_ms: u64) -> Result<OperatorPoll, OperatorError> {
+    let upkeep = operator
+        .state()
+        .map_or(Ok(None), |state| state.maintain(now_ms))?;
+    Ok(OperatorPoll {
+        timer: upkeep.into_iter().chain(operator.on_clock(now_ms)?).min(),
+        ..OperatorPoll::default()
+    })
+}
+
 /// One operator of a chain. An error fails the attempt. A call emits one batch at most; more waits for [`Self::drain`].
 pub trait Operator: Send {
+    /// What its task must know of it at this moment.
+    fn properties(&self) -> RuntimeProperties;
+
     /// Its keyed state, which [`Self::poll`] maintains, [`Self::snapshot`] captures and [`Self::restore`] restores.
     fn state(&mut self) -> Option<&mut dyn KeyedState>;
 
@@ -160,22 +238,14 @@ pub trait Operator: Send {
         Ok(())
     }
 
-    /// Called with the current time before each unit of work. Returns whether the operator accepts rows, and when to poll it
-    /// again.
-    fn poll(&mut self, now_ms: u64) -> Result<Readiness, OperatorError> {
-        let upkeep = self.state().map_or(Ok(None), |state| state.maintain(now_ms))?;
-        let timer = self.on_clock(now_ms)?;
-        Ok(Readiness::Ready(upkeep.into_iter().chain(timer).min()))
+    /// Called with the current time before each unit of work. An operator that can wait says here why, and for how long.
+    fn poll(&mut self, now_ms: u64) -> Result<OperatorPoll, OperatorError> {
+        maintain(self, now_ms)
     }
 
     /// Processing time has advanced. Returns how soon the operator needs to know that again.
     fn on_clock(&mut self, _now_ms: u64) -> Result<Option<Duration>, OperatorError> {
         Ok(None)
-    }
-
-    /// The greatest time that [`Self::on_clock`] has got, if results depend on it.
-    fn processing_time(&self) -> ProcessingTime {
-        ProcessingTime::Unused
     }
 
     /// Whether output is due. Until it is drained or pauses, the operator gets no input and no barrier passes.
@@ -188,64 +258,11 @@ pub trait Operator: Send {
         Ok(())
     }
 
-    /// Whether what is due may wait, so that the first operator of a chain takes input up to a barrier and is captured.
-    fn can_pause(&self) -> bool {
-        false
-    }
-
-    /// The time that a restore continues from, given the inputs' watermark: all is emitted that was due by it.
-    fn time_reached(&self, input_ms: i64) -> i64 {
-        input_ms
-    }
-
     /// A barrier comes: rows that wait for company become due.
     fn flush(&mut self) {}
 
-    /// Whether it holds input rows that it has not processed yet, as in a mini-batch. Their round is not over.
-    fn is_buffering(&self) -> bool {
-        false
-    }
-
-    /// Whether the time for which it is [`Readiness::Full`] grows with the rows that it is given, as that of a user-defined
-    /// function does. Such a wait counts as backpressure, so the task takes smaller batches.
-    fn waits_for_each_row(&self) -> bool {
-        false
-    }
-
-    /// Before any input: a sink is to buffer no more than it writes in about this time.
-    fn debloat(&mut self, _target: Duration) {}
-
-    /// Before any input: a sink that uploads at checkpoints is to take no more than it uploads in this time between two.
-    fn throttle_uploads(&mut self, _interval: Duration) {}
-
-    /// For how long such a sink, or one that holds its changes, is to get no rows, unless a barrier waits behind them.
-    fn upload_pause(&mut self, _now_ms: u64) -> Option<Duration> {
-        None
-    }
-
-    /// Mini-batches that begin from now on collect no more rows than this.
-    fn limit_mini_batches(&mut self, _rows_max: usize) {}
-
-    /// The time that a sink has spent in blocking writes since the last call, if it has made any.
-    fn take_blocked_time(&mut self) -> Option<Duration> {
-        None
-    }
-
-    /// The rows that a sink holds until more input has come.
-    fn held_rows(&self) -> usize {
-        0
-    }
-
-    /// The rounds of the task's input have advanced.
-    fn on_rounds(&mut self, _rounds: Rounds) {}
-
-    /// See [`holdfast_dataflow::connector::SinkWriter::end_replay`]. No output is due.
-    fn end_replay(&mut self) -> Result<(), OperatorError> {
-        Ok(())
-    }
-
-    /// The source of its rows has sent a marker ([`holdfast_dataflow::graph::JobGraph::marker_edges`]). No output is due.
-    fn on_marker(&mut self, _marker: SnapshotMarker) -> Result<(), OperatorError> {
+    /// Something has happened that concerns only some operators.
+    fn on_notice(&mut self, _notice: TaskNotice<'_>) -> Result<(), OperatorError> {
         Ok(())
     }
 
@@ -294,12 +311,6 @@ pub trait Operator: Send {
     fn poll_close(&mut self) -> Result<bool, OperatorError> {
         Ok(true)
     }
-
-    /// A checkpoint is complete in the log.
-    fn notify_checkpoint_complete(&mut self, _checkpoint: CheckpointId) {}
-
-    /// The result of a prepare job.
-    fn prepared(&mut self, _checkpoint: CheckpointId, _committables: Vec<Committable>) {}
 
     /// Rows dropped because they came too late, since the last call.
     fn take_late_rows(&mut self) -> u64 {

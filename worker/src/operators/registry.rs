@@ -3,6 +3,7 @@
 use super::inspector::StateInspector;
 use super::unknown_retractions::UnknownRetractions;
 use super::{LaterState, Operator, OperatorError};
+use crate::flow::debloat::Debloating;
 use crate::state::StateBackend;
 use arrow::datatypes::SchemaRef;
 use holdfast_dataflow::connector::{ConnectorError, ConnectorRegistry, SinkContext};
@@ -47,6 +48,8 @@ pub struct OperatorContext<'a> {
     pub held_changes: Arc<AtomicU64>,
     /// The time between two checkpoints while it holds any.
     pub held_interval: Duration,
+    /// `None` if buffers are bounded by bytes alone.
+    pub debloating: Option<Debloating>,
     /// Takes warnings for the user.
     pub warnings: Arc<Warnings>,
 }

@@ -5,23 +5,25 @@ mod budget;
 mod held;
 mod inherited;
 mod stored;
+mod upload_throttle;
 
 use super::OperatorFailure;
 use super::registry::{BuildError, OperatorContext, OperatorFactory};
 use super::{
-    Collector, END_WATERMARK, ErrorKind, Operator, OperatorError, OperatorSnapshot, SnapshotError,
-    UpsertBuffer,
+    Collector, END_WATERMARK, ErrorKind, Operator, OperatorError, OperatorPoll, OperatorSnapshot,
+    ProcessingTime, RuntimeProperties, SnapshotError, TaskNotice, UpsertBuffer,
 };
+use crate::flow::debloat::WaitReason;
 use crate::flow::event::batch_bytes;
-use crate::flow::rounds::Rounds;
-use crate::flow::upload_throttle::UploadThrottle;
 use crate::state::{KeyedCapture, KeyedState, RestoredState};
 use held::{HeldChanges, OPEN_BYTES_MAX};
 use holdfast_common::CheckpointId;
 use holdfast_common::clock::SharedClock;
 use holdfast_common::inject::{self, bugs};
 use holdfast_common::limits::COMMITTABLES_PENDING_MAX;
-use holdfast_dataflow::connector::{Committable, ConnectorError, PrepareJob, Readiness, SinkWriter};
+use holdfast_dataflow::connector::{
+    Committable, ConnectorError, PrepareJob, Readiness, SinkPace, SinkWriter,
+};
 use holdfast_dataflow::graph::TableSpec;
 use holdfast_dataflow::rows::Changelog;
 use holdfast_dataflow::rows::RowBatch;
@@ -31,8 +33,8 @@ use parking_lot::Mutex;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::time::Duration;
 use stored::HeldLayout;
+use upload_throttle::UploadThrottle;
 
 const RELEASED_EARLY: &str =
     "changes that were written before their checkpoint completed, and can stay after a failure";
@@ -122,12 +124,8 @@ pub struct SinkOperator {
     uncompleted: BTreeMap<CheckpointId, Option<Vec<Committable>>>,
     /// Rows handed to the writer.
     rows: Arc<AtomicU64>,
-    /// Times the writes of a writer that may block.
-    clock: Option<SharedClock>,
-    blocked: Option<Duration>,
-    uploads_at_checkpoints: bool,
-    /// Shared with the prepare job, which reports its end.
-    throttle: Option<Arc<Mutex<UploadThrottle>>>,
+    /// Of a sink that uploads at checkpoints. It is shared with the prepare job, which reports its end by that clock.
+    throttle: Option<(Arc<Mutex<UploadThrottle>>, SharedClock)>,
 }
 
 impl SinkOperator {
@@ -143,17 +141,8 @@ impl SinkOperator {
             ends_replay: false,
             uncompleted: BTreeMap::new(),
             rows,
-            clock: None,
-            blocked: None,
-            uploads_at_checkpoints: false,
             throttle: None,
         }
-    }
-
-    /// Passes changes through this buffer, if there is one.
-    #[must_use]
-    pub fn with_upserts(self, upserts: Option<UpsertBuffer>) -> Self {
-        Self { upserts, ..self }
     }
 
     fn hold_or_write(&mut self, rows: Option<RowBatch>) -> Result<(), OperatorError> {
@@ -193,40 +182,24 @@ impl SinkOperator {
 
     fn write(&mut self, rows: &RowBatch) -> Result<(), OperatorError> {
         self.rows.fetch_add(rows.len() as u64, Ordering::Relaxed);
-        let began = self.clock.as_ref().map(|clock| (clock, clock.now_us()));
+        if let Some((throttle, clock)) = &self.throttle {
+            throttle.lock().on_write(batch_bytes(&rows.batch), clock.now_ms());
+        }
         let written = match &rows.kinds {
             _ if rows.is_empty() => Ok(()),
             None => self.writer.write(&rows.batch),
             Some(kinds) => self.writer.write_changelog(&rows.batch, kinds),
         };
-        if let Some((clock, began_us)) = began {
-            *self.blocked.get_or_insert_default() +=
-                Duration::from_micros(clock.now_us().saturating_sub(began_us));
-            if let Some(throttle) = &self.throttle {
-                throttle
-                    .lock()
-                    .on_write(batch_bytes(&rows.batch), began_us / 1000);
-            }
-        }
         written.map_err(|e| self.failed("the sink failed to write rows", e))
     }
 
     /// Lets the throttle measure an upload. One that fails stays due.
     fn measured(&self, job: PrepareJob) -> PrepareJob {
-        let (Some(throttle), Some(clock)) = (self.throttle.clone(), self.clock.clone()) else {
+        let Some((throttle, clock)) = self.throttle.clone() else {
             return job;
         };
         throttle.lock().on_barrier(clock.now_ms());
         Box::new(move || job().inspect(|_| throttle.lock().on_uploaded(clock.now_ms())))
-    }
-
-    /// For a writer whose rows no reader sees before they are committed.
-    #[must_use]
-    pub fn staging(self, stages_output: bool) -> Self {
-        Self {
-            stages_output,
-            ..self
-        }
     }
 
     /// A permanent error is one that a dry run meets again, and a dry run writes only to sinks that stage their output. The
@@ -266,9 +239,40 @@ impl SinkOperator {
         }
         Ok(pending)
     }
+
+    /// See [`TaskNotice::CheckpointComplete`].
+    pub fn notify_checkpoint_complete(&mut self, checkpoint: CheckpointId) {
+        if let Some(holding) = &mut self.holding {
+            holding.changes.release(checkpoint);
+            holding.holds_backfill = false;
+            if std::mem::take(&mut holding.holds_once) {
+                holding.holds = false;
+                holding.changes.release_all(holding.now_ms);
+            }
+            holding.report();
+        }
+        self.writer.notify_checkpoint_complete(checkpoint);
+        self.uncompleted = self.uncompleted.split_off(&CheckpointId(checkpoint.0 + 1));
+    }
+
+    /// See [`TaskNotice::Prepared`].
+    pub fn prepared(&mut self, checkpoint: CheckpointId, committables: Vec<Committable>) {
+        if let Some(entry) = self.uncompleted.get_mut(&checkpoint) {
+            *entry = Some(committables);
+        }
+    }
 }
 
 impl Operator for SinkOperator {
+    fn properties(&self) -> RuntimeProperties {
+        RuntimeProperties {
+            processing_time: ProcessingTime::Unused,
+            reached_ms: None,
+            can_pause: false,
+            is_buffering: false,
+        }
+    }
+
     fn state(&mut self) -> Option<&mut dyn KeyedState> {
         None
     }
@@ -299,43 +303,6 @@ impl Operator for SinkOperator {
         self.hold_or_write(ready)
     }
 
-    fn debloat(&mut self, target: Duration) {
-        self.writer.debloat(target);
-    }
-
-    fn throttle_uploads(&mut self, interval: Duration) {
-        if self.uploads_at_checkpoints {
-            self.throttle = Some(Arc::new(Mutex::new(UploadThrottle::new(interval))));
-        }
-    }
-
-    fn upload_pause(&mut self, now_ms: u64) -> Option<Duration> {
-        match &mut self.holding {
-            Some(holding) if holding.is_due() => None,
-            Some(holding) if holding.holds => holding.changes.pause(now_ms),
-            _ => self.throttle.as_ref()?.lock().pause(now_ms),
-        }
-    }
-
-    fn take_blocked_time(&mut self) -> Option<Duration> {
-        self.blocked.take()
-    }
-
-    fn held_rows(&self) -> usize {
-        self.upserts.as_ref().map_or(0, UpsertBuffer::held_rows)
-    }
-
-    fn on_rounds(&mut self, rounds: Rounds) {
-        if let Some(upserts) = &mut self.upserts {
-            upserts.on_rounds(rounds);
-        }
-    }
-
-    fn end_replay(&mut self) -> Result<(), OperatorError> {
-        self.ends_replay = true;
-        self.end_replay_if_due()
-    }
-
     fn flush(&mut self) {
         if let Some(upserts) = &mut self.upserts {
             upserts.flush();
@@ -353,22 +320,52 @@ impl Operator for SinkOperator {
         Ok(())
     }
 
-    fn poll(&mut self, now_ms: u64) -> Result<Readiness, OperatorError> {
+    fn poll(&mut self, now_ms: u64) -> Result<OperatorPoll, OperatorError> {
         self.end_replay_if_due()?;
         let buffer_due = self.upserts.as_mut().and_then(|upserts| upserts.tick(now_ms));
         let readiness = self.writer.poll(now_ms);
-        let mut readiness = readiness.map_err(|e| self.failed("the sink failed", e))?;
+        let (is_full, writer_due) = match readiness.map_err(|e| self.failed("the sink failed", e))? {
+            Readiness::Ready(due) => (false, due),
+            Readiness::Full => (true, None),
+        };
         if let Some(holding) = &mut self.holding {
             holding.now_ms = now_ms;
-            holding.is_writer_full = readiness == Readiness::Full;
-            if holding.is_writer_full && holding.holds && !holding.is_flushing {
-                readiness = Readiness::Ready(None);
-            }
+            holding.is_writer_full = is_full;
         }
-        Ok(match readiness {
-            Readiness::Ready(writer_due) => Readiness::Ready(writer_due.into_iter().chain(buffer_due).min()),
-            Readiness::Full => Readiness::Full,
+        let wait = match &mut self.holding {
+            Some(holding) if holding.holds && !holding.is_flushing && !holding.is_due() => {
+                holding.changes.pause(now_ms).map(WaitReason::Throttled)
+            }
+            _ if is_full => Some(WaitReason::Full),
+            Some(holding) if holding.is_due() => None,
+            _ => (self.throttle.as_ref())
+                .and_then(|(throttle, _)| throttle.lock().pause(now_ms))
+                .map(WaitReason::Throttled),
+        };
+        Ok(OperatorPoll {
+            wait,
+            timer: writer_due.into_iter().chain(buffer_due).min(),
+            held_rows: self.upserts.as_ref().map_or(0, UpsertBuffer::held_rows),
         })
+    }
+
+    fn on_notice(&mut self, notice: TaskNotice<'_>) -> Result<(), OperatorError> {
+        match notice {
+            TaskNotice::Rounds(rounds) => self
+                .upserts
+                .iter_mut()
+                .for_each(|upserts| upserts.on_rounds(rounds)),
+            TaskNotice::EndOfReplay => {
+                self.ends_replay = true;
+                self.end_replay_if_due()?;
+            }
+            TaskNotice::Prepared(checkpoint, committables) => {
+                self.prepared(checkpoint, committables.to_vec())
+            }
+            TaskNotice::CheckpointComplete(checkpoint) => self.notify_checkpoint_complete(checkpoint),
+            TaskNotice::MiniBatchLimit(_) | TaskNotice::Marker(_) => {}
+        }
+        Ok(())
     }
 
     fn snapshot(&mut self, checkpoint: CheckpointId) -> Result<OperatorSnapshot, SnapshotError> {
@@ -408,34 +405,14 @@ impl Operator for SinkOperator {
         holding.report();
         Ok(())
     }
-
-    fn notify_checkpoint_complete(&mut self, checkpoint: CheckpointId) {
-        if let Some(holding) = &mut self.holding {
-            holding.changes.release(checkpoint);
-            holding.holds_backfill = false;
-            if std::mem::take(&mut holding.holds_once) {
-                holding.holds = false;
-                holding.changes.release_all(holding.now_ms);
-            }
-            holding.report();
-        }
-        self.writer.notify_checkpoint_complete(checkpoint);
-        self.uncompleted = self.uncompleted.split_off(&CheckpointId(checkpoint.0 + 1));
-    }
-
-    fn prepared(&mut self, checkpoint: CheckpointId, committables: Vec<Committable>) {
-        if let Some(entry) = self.uncompleted.get_mut(&checkpoint) {
-            *entry = Some(committables);
-        }
-    }
 }
 
 impl OperatorFactory for TableSpec {
     fn create(&self, context: OperatorContext<'_>) -> Result<Box<dyn Operator>, BuildError> {
         let feature_level = context.feature_level();
         let sink = context.registry.sink(self)?;
-        let may_block = sink.can_backpressure() && !sink.writes_to_server();
-        let clock = may_block.then(|| context.subtask.clock.clone());
+        let properties = sink.properties();
+        let takes_upserts = properties.changelog == Changelog::Upsert;
         let edit = &context.backend.edit;
         if let Some(warning) = &edit.kept_keys {
             context.warnings.report(KEPT_KEYS, 1, || warning.clone());
@@ -451,7 +428,7 @@ impl OperatorFactory for TableSpec {
             },
             holds,
             holds_once: edit.holds_once,
-            holds_backfill: holds && is_updated && sink.changelog() == Changelog::Upsert,
+            holds_backfill: holds && is_updated && takes_upserts,
             inherited: None,
             is_flushing: false,
             is_writer_full: false,
@@ -460,25 +437,36 @@ impl OperatorFactory for TableSpec {
             memory_bytes: context.backend.memory_bytes.clone(),
             warnings: context.warnings.clone(),
         });
-        let operator = SinkOperator {
-            clock,
+        let throttle = (context.debloating)
+            .and_then(|debloating| debloating.upload_interval)
+            .filter(|_| properties.pace == SinkPace::Uploads)
+            .map(|interval| {
+                (
+                    Arc::new(Mutex::new(UploadThrottle::new(interval))),
+                    context.subtask.clock.clone(),
+                )
+            });
+        // A table whose changes are held is ahead only of the restored ones, and of a backfill.
+        let ends_replay = context.subtask.is_replaying && self.guarantee.holds();
+        let mut writer = sink.writer(context.subtask)?;
+        if let Some(debloating) = context.debloating {
+            writer.debloat(debloating.target);
+        }
+        Ok(Box::new(SinkOperator {
+            stages_output: properties.stages_output,
+            upserts: takes_upserts.then(|| {
+                UpsertBuffer::new(
+                    &self.primary_key,
+                    context.retractions,
+                    feature_level,
+                    context.warnings,
+                )
+            }),
             holding,
-            // A table whose changes are held is ahead only of the restored ones, and of a backfill.
-            ends_replay: context.subtask.is_replaying && self.guarantee.holds(),
-            uploads_at_checkpoints: sink.uploads_at_checkpoints(),
-            ..SinkOperator::new(sink.writer(context.subtask)?, sink.commits(), context.written)
-        };
-        let upserts = (sink.changelog() == Changelog::Upsert).then(|| {
-            UpsertBuffer::new(
-                &self.primary_key,
-                context.retractions,
-                feature_level,
-                context.warnings,
-            )
-        });
-        Ok(Box::new(
-            operator.with_upserts(upserts).staging(sink.stages_output()),
-        ))
+            ends_replay,
+            throttle,
+            ..SinkOperator::new(writer, properties.commits, context.written)
+        }))
     }
 }
 

@@ -5,6 +5,7 @@ use super::tables::TextTables;
 use arrow::array::{ArrayRef, Int64Array, RecordBatch, StringArray, TimestampMillisecondArray};
 use arrow::datatypes::{DataType, Field, Schema, SchemaRef, TimeUnit};
 use holdfast_dataflow::connector::*;
+use holdfast_dataflow::resnapshot::SnapshotSupport;
 use parking_lot::Mutex;
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -169,8 +170,17 @@ fn parse_result(line: &str) -> WindowResult {
 struct GeneratorSource(Arc<GeneratedJob>);
 
 impl Source for GeneratorSource {
-    fn bounded(&self) -> bool {
-        true
+    fn properties(&self) -> SourceProperties {
+        SourceProperties {
+            is_bounded: true,
+            changelog: Changelog::Append,
+            snapshots: SnapshotSupport::None,
+            idle_timeout: None,
+            watermark_interval: None,
+            commits_offsets: false,
+            leftover: None,
+            has_lookup: Ok(false),
+        }
     }
 
     fn reader(

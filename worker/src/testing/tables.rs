@@ -257,6 +257,12 @@ struct TextTable {
     next: usize,
 }
 
+impl TextTable {
+    fn is_bounded(&self) -> bool {
+        !self.spec.options.contains_key("fed")
+    }
+}
+
 impl TestConnectors {
     fn table(&self, spec: &TableSpec) -> Arc<TextTable> {
         Arc::new(TextTable {
@@ -336,26 +342,28 @@ impl ConnectorRegistry for TestConnectors {
 }
 
 impl Source for TextTable {
-    fn bounded(&self) -> bool {
-        !self.spec.options.contains_key("fed")
-    }
-
-    fn changelog(&self) -> Changelog {
+    fn properties(&self) -> SourceProperties {
         let changes = match self.spec.options.get("fed") {
             Some(mode) => mode != "append",
             None => self.rows.iter().any(|row| parse_kind(row).0.is_some()),
         };
-        match (changes, self.spec.options.get("changelog").map(String::as_str)) {
+        let changelog = match (changes, self.spec.options.get("changelog").map(String::as_str)) {
             (false, _) => Changelog::Append,
             (true, Some("retract")) => Changelog::Retract,
-            (true, _) => Sink::changelog(self),
-        }
-    }
-
-    fn snapshots(&self) -> SnapshotSupport {
-        match self.spec.connector.as_str() {
-            "cdc" if Source::changelog(self) != Changelog::Append => SnapshotSupport::Initial,
-            _ => SnapshotSupport::None,
+            (true, _) => Sink::properties(self).changelog,
+        };
+        SourceProperties {
+            is_bounded: self.is_bounded(),
+            changelog,
+            snapshots: match self.spec.connector.as_str() {
+                "cdc" if changes => SnapshotSupport::Initial,
+                _ => SnapshotSupport::None,
+            },
+            idle_timeout: None,
+            watermark_interval: None,
+            commits_offsets: false,
+            leftover: None,
+            has_lookup: Ok(true),
         }
     }
 
@@ -370,10 +378,6 @@ impl Source for TextTable {
             next: position.map_or(0, |bytes| usize::from_le_bytes(*bytes)),
             ..self.clone()
         }))
-    }
-
-    fn has_lookup(&self) -> Result<bool, ConnectorError> {
-        Ok(true)
     }
 
     fn lookup(&self, keys: &[usize], _: LookupContext) -> Result<Box<dyn Lookup>, ConnectorError> {
@@ -423,10 +427,10 @@ impl Lookup for TextLookup {
 
 /// The first subtask reads all rows, which keeps their order.
 impl SourceReader for TextTable {
-    fn poll(&mut self, max_rows: usize) -> Result<SourcePoll, ConnectorError> {
+    fn poll(&mut self, _max_rows: usize) -> Result<SourcePoll, ConnectorError> {
         let fed = self.shared.fed.lock();
         let left = &fed.get(&self.spec.name).unwrap_or(&self.rows)[self.next..];
-        if self.subtask > 0 || left.is_empty() && self.bounded() {
+        if self.subtask > 0 || left.is_empty() && self.is_bounded() {
             return Ok(SourcePoll::End);
         }
         if left.is_empty() {
@@ -437,10 +441,8 @@ impl SourceReader for TextTable {
             return Ok(SourcePoll::Marker(marker));
         }
         // Short tables come in many batches, so that checkpoints fall between their rows.
-        let most = if self.bounded() {
+        let most = if self.is_bounded() {
             1 + self.next % 3 + self.rows.len() / 16
-        } else if self.spec.options.contains_key("limits-batches") {
-            max_rows
         } else {
             usize::MAX
         };
@@ -476,11 +478,25 @@ impl SourceReader for TextTable {
 }
 
 impl Sink for TextTable {
-    fn changelog(&self) -> Changelog {
-        if self.spec.primary_key.is_empty() || self.spec.options.contains_key("needs-old-rows") {
-            Changelog::Retract
-        } else {
-            Changelog::Upsert
+    fn properties(&self) -> SinkProperties {
+        let has = |option: &str| self.spec.options.contains_key(option);
+        SinkProperties {
+            changelog: match self.spec.primary_key.is_empty() || has("needs-old-rows") {
+                true => Changelog::Retract,
+                false => Changelog::Upsert,
+            },
+            own_key: None,
+            commits: !has("writes-at-once"),
+            has_commit_deadline: false,
+            stages_output: false,
+            retracts_output: false,
+            rejects_rows: false,
+            pace: match has("writes-to-server") {
+                true => SinkPace::Server,
+                false => SinkPace::Unlimited,
+            },
+            shared_directory: None,
+            location: None,
         }
     }
 
@@ -490,22 +506,6 @@ impl Sink for TextTable {
             subtask,
             ..self.clone()
         }))
-    }
-
-    fn can_backpressure(&self) -> bool {
-        self.writes_to_server() || self.spec.options.contains_key("blocks")
-    }
-
-    fn uploads_at_checkpoints(&self) -> bool {
-        self.spec.options.contains_key("uploads")
-    }
-
-    fn writes_to_server(&self) -> bool {
-        self.spec.options.contains_key("writes-to-server")
-    }
-
-    fn commits(&self) -> bool {
-        !self.spec.options.contains_key("writes-at-once")
     }
 
     /// The harness reads the committables itself.

@@ -14,7 +14,7 @@ pub use queue::{FlushQueue, Flusher, SinkRetries, WriteObstacle, WriteReport, re
 use arrow::record_batch::RecordBatch;
 use holdfast_common::{AttemptId, CheckpointId, JobId};
 use holdfast_dataflow::connector::{
-    Changelog, Committable, ConnectorError, RowKind, Sink, SinkContext, SinkWriter,
+    Changelog, Committable, ConnectorError, RowKind, Sink, SinkContext, SinkPace, SinkProperties, SinkWriter,
 };
 use holdfast_dataflow::resnapshot::{TruncateContext, WrittenRows};
 use std::sync::Arc;
@@ -53,10 +53,10 @@ pub trait AsyncTable: std::fmt::Display + Send + Sync + 'static {
     /// The message for a task that has ended without an error, as after a panic.
     const TASK_ENDED: &str;
 
-    /// See [`Sink::changelog`].
+    /// See [`SinkProperties::changelog`].
     fn changelog(&self) -> Changelog;
 
-    /// See [`Sink::own_key`].
+    /// See [`SinkProperties::own_key`].
     fn own_key(&self) -> Option<Vec<usize>>;
 
     /// When its buffers are flushed.
@@ -112,12 +112,19 @@ pub fn sink(table: impl AsyncTable) -> Arc<dyn Sink> {
 struct AsyncSink<T>(Arc<T>);
 
 impl<T: AsyncTable> Sink for AsyncSink<T> {
-    fn changelog(&self) -> Changelog {
-        self.0.changelog()
-    }
-
-    fn own_key(&self) -> Option<Vec<usize>> {
-        self.0.own_key()
+    fn properties(&self) -> SinkProperties {
+        SinkProperties {
+            changelog: self.0.changelog(),
+            own_key: self.0.own_key(),
+            commits: false,
+            has_commit_deadline: false,
+            stages_output: false,
+            retracts_output: false,
+            rejects_rows: true,
+            pace: SinkPace::Server,
+            shared_directory: None,
+            location: None,
+        }
     }
 
     fn writer(&self, context: SinkContext) -> Result<Box<dyn SinkWriter>, ConnectorError> {
@@ -126,18 +133,6 @@ impl<T: AsyncTable> Sink for AsyncSink<T> {
 
     fn truncate(&self, written: &WrittenRows, context: &TruncateContext) -> Result<(), ConnectorError> {
         self.0.truncate(written, context)
-    }
-
-    fn rejects_rows(&self) -> bool {
-        true
-    }
-
-    fn writes_to_server(&self) -> bool {
-        true
-    }
-
-    fn commits(&self) -> bool {
-        false
     }
 
     fn commit(&self, _: CheckpointId, _: &[Committable]) -> Result<(), ConnectorError> {

@@ -1,7 +1,7 @@
 //! The loop of the task: writes the flushes in order, retries, waits while the sink is blocked, and passes the barriers.
 
-use crate::buffer_limit::BufferLimit;
 use holdfast_common::backoff::Backoff;
+use holdfast_dataflow::buffer_limit::BufferLimit;
 use holdfast_dataflow::connector::{ConnectorError, ConnectorErrorKind, SinkContext};
 use holdfast_dataflow::rejection::{BLOCKED_RETRY_INTERVAL, Rejected, RejectionAction};
 use std::collections::VecDeque;

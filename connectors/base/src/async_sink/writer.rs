@@ -2,11 +2,11 @@
 
 use super::queue::{FlushProgress, FlushQueue, QueuedBarrier, QueuedFlush};
 use super::{AsyncTable, BufferFill};
-use crate::buffer_limit::BufferLimit;
 use crate::lease::while_leased;
 use arrow::record_batch::RecordBatch;
 use holdfast_common::CheckpointId;
 use holdfast_common::features::CONNECTOR_IDENTITY;
+use holdfast_dataflow::buffer_limit::BufferLimit;
 use holdfast_dataflow::connector::{
     ConnectorError, PrepareJob, Readiness, RowKind, SinkContext, SinkState, SinkWriter,
 };

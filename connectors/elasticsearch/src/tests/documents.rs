@@ -160,7 +160,7 @@ fn the_key_and_the_index_decide_which_changes_the_sink_takes() {
         let sink = crate::ELASTICSEARCH_7
             .sink(&table(&[("index", index)], &columns, key), &Default::default())
             .unwrap();
-        assert_eq!(sink.changelog(), expected, "{index}");
+        assert_eq!(sink.properties().changelog, expected, "{index}");
     }
 }
 

@@ -12,8 +12,8 @@ use holdfast_common::inject::{self, bugs, points};
 use holdfast_common::markers::COMMITTED_ROWS_LOST;
 use holdfast_common::{AttemptId, CheckpointId, JobId};
 use holdfast_dataflow::connector::{
-    Changelog, Committable, ConnectorError, ConnectorErrorKind, PrepareJob, Readiness, RowKind, Sink,
-    SinkContext, SinkWriter,
+    Committable, ConnectorError, ConnectorErrorKind, PrepareJob, Readiness, RowKind, Sink, SinkContext,
+    SinkPace, SinkProperties, SinkWriter,
 };
 use holdfast_storage::output_directory::mount_of;
 use rustix::fs::{CWD, RenameFlags};
@@ -168,8 +168,19 @@ pub(super) fn sweep(
 }
 
 impl Sink for LocalSink {
-    fn changelog(&self) -> Changelog {
-        self.output.changelog
+    fn properties(&self) -> SinkProperties {
+        SinkProperties {
+            changelog: self.output.changelog,
+            own_key: None,
+            commits: true,
+            has_commit_deadline: false,
+            stages_output: true,
+            retracts_output: true,
+            rejects_rows: false,
+            pace: SinkPace::Writes,
+            shared_directory: Some(self.directory.clone()),
+            location: Some(self.directory.display().to_string()),
+        }
     }
 
     fn writer(&self, context: SinkContext) -> Result<Box<dyn SinkWriter>, ConnectorError> {
@@ -192,14 +203,6 @@ impl Sink for LocalSink {
             sync: self.sync,
             writeback: Writeback::new(self.sync, context.clock, context.wake),
         }))
-    }
-
-    fn commits(&self) -> bool {
-        true
-    }
-
-    fn stages_output(&self) -> bool {
-        true
     }
 
     fn commit(&self, _checkpoint: CheckpointId, committables: &[Committable]) -> Result<(), ConnectorError> {
@@ -242,14 +245,6 @@ impl Sink for LocalSink {
         self.sweep(|| self.list(is_abandoned, &mut listed), is_abandoned)?;
         // Also when nothing was left: an earlier recovery may have removed it and crashed before its sync.
         listed.iter().try_for_each(|dir| sync_directory(self.sync, dir))
-    }
-
-    fn shared_directory(&self) -> Option<PathBuf> {
-        Some(self.directory.clone())
-    }
-
-    fn location(&self) -> Option<String> {
-        Some(self.directory.display().to_string())
     }
 }
 

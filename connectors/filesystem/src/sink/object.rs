@@ -16,8 +16,8 @@ use holdfast_common::limits::{SINK_PART_BYTES, STORAGE_BYTES_PER_SECOND_MIN, STO
 use holdfast_common::location::StoreKind;
 use holdfast_common::{AttemptId, CheckpointId, JobId};
 use holdfast_dataflow::connector::{
-    Changelog, Committable, ConnectorError, ConnectorErrorKind, PrepareJob, RowKind, Sink, SinkContext,
-    SinkWriter,
+    Committable, ConnectorError, ConnectorErrorKind, PrepareJob, RowKind, Sink, SinkContext, SinkPace,
+    SinkProperties, SinkWriter,
 };
 use holdfast_runtime::io_pool::{self, IoPoolError};
 use holdfast_storage::object_store::multipart::MultipartStore;
@@ -91,8 +91,19 @@ impl ObjectSink {
 }
 
 impl Sink for ObjectSink {
-    fn changelog(&self) -> Changelog {
-        self.output.changelog
+    fn properties(&self) -> SinkProperties {
+        SinkProperties {
+            changelog: self.output.changelog,
+            own_key: None,
+            commits: true,
+            has_commit_deadline: false,
+            stages_output: true,
+            retracts_output: true,
+            rejects_rows: false,
+            pace: SinkPace::Uploads,
+            shared_directory: None,
+            location: Some(self.url.clone()),
+        }
     }
 
     fn writer(&self, context: SinkContext) -> Result<Box<dyn SinkWriter>, ConnectorError> {
@@ -119,18 +130,6 @@ impl Sink for ObjectSink {
         }))
     }
 
-    fn commits(&self) -> bool {
-        true
-    }
-
-    fn uploads_at_checkpoints(&self) -> bool {
-        true
-    }
-
-    fn stages_output(&self) -> bool {
-        true
-    }
-
     fn commit(&self, _checkpoint: CheckpointId, committables: &[Committable]) -> Result<(), ConnectorError> {
         let uploads = committables.iter().map(|c| decode(&c.data));
         complete_all(&self.target.clone()?, uploads.collect::<Result<_, _>>()?)
@@ -143,10 +142,6 @@ impl Sink for ObjectSink {
         restored: Option<CheckpointId>,
     ) -> Result<(), ConnectorError> {
         self.target.clone()?.remove_abandoned(job, attempt, restored)
-    }
-
-    fn location(&self) -> Option<String> {
-        Some(self.url.clone())
     }
 }
 

@@ -17,7 +17,8 @@ use futures::{FutureExt as _, TryStreamExt as _, future::BoxFuture, future::try_
 use holdfast_common::limits::STORAGE_DEADLINE;
 use holdfast_common::{AttemptId, CheckpointId, JobId};
 use holdfast_dataflow::connector::{
-    Changelog, Committable, ConnectorError, PrepareJob, Readiness, RowKind, Sink, SinkContext, SinkWriter,
+    Committable, ConnectorError, PrepareJob, Readiness, RowKind, Sink, SinkContext, SinkProperties,
+    SinkWriter,
 };
 use holdfast_storage::object_store::path::Path as ObjectPath;
 use holdfast_storage::object_store::{self, ObjectStore, ObjectStoreExt as _};
@@ -58,8 +59,8 @@ pub(super) struct PartitionCommitSink {
 }
 
 impl Sink for PartitionCommitSink {
-    fn changelog(&self) -> Changelog {
-        self.files.changelog()
+    fn properties(&self) -> SinkProperties {
+        self.files.properties()
     }
 
     fn writer(&self, context: SinkContext) -> Result<Box<dyn SinkWriter>, ConnectorError> {
@@ -69,18 +70,6 @@ impl Sink for PartitionCommitSink {
             context,
             watermark_ms: i64::MIN,
         }))
-    }
-
-    fn commits(&self) -> bool {
-        true
-    }
-
-    fn uploads_at_checkpoints(&self) -> bool {
-        self.files.uploads_at_checkpoints()
-    }
-
-    fn stages_output(&self) -> bool {
-        true
     }
 
     fn commit(&self, checkpoint: CheckpointId, committables: &[Committable]) -> Result<(), ConnectorError> {
@@ -122,14 +111,6 @@ impl Sink for PartitionCommitSink {
         restored: Option<CheckpointId>,
     ) -> Result<(), ConnectorError> {
         self.files.recover(job, attempt, restored)
-    }
-
-    fn shared_directory(&self) -> Option<std::path::PathBuf> {
-        self.files.shared_directory()
-    }
-
-    fn location(&self) -> Option<String> {
-        self.files.location()
     }
 }
 

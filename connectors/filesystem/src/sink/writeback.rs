@@ -5,9 +5,9 @@
 
 use super::local::{SyncFile, sync_error};
 use super::part::{PartWriter, UnsyncedFiles};
-use holdfast_base::buffer_limit::BufferLimit;
 use holdfast_common::clock::SharedClock;
 use holdfast_common::limits::SINK_BUFFER_BYTES;
+use holdfast_dataflow::buffer_limit::BufferLimit;
 use holdfast_dataflow::connector::{ConnectorError, Readiness, Wake};
 use holdfast_runtime::io_pool;
 use std::fs::File;
@@ -20,9 +20,6 @@ const TARGETS_PER_SYNC: u32 = 4;
 /// The bytes that may wait for a sync. Pure: the caller measures the times.
 struct UnsyncedLimit {
     bytes: BufferLimit,
-    target: Duration,
-    /// Stands for the disk's latency, which smaller syncs would only pay more often.
-    shortest: Duration,
     is_syncing: bool,
 }
 
@@ -31,17 +28,13 @@ impl UnsyncedLimit {
         let target = debloat_target * TARGETS_PER_SYNC;
         Self {
             bytes: BufferLimit::new(target, SINK_BUFFER_BYTES, SINK_BUFFER_BYTES..=usize::MAX),
-            target,
-            shortest: Duration::MAX,
             is_syncing: false,
         }
     }
 
     fn on_synced(&mut self, bytes: usize, took: Duration) {
         self.is_syncing = false;
-        self.shortest = self.shortest.min(took);
-        self.bytes.set_target(self.target + self.shortest * 2);
-        self.bytes.on_write(bytes, took);
+        self.bytes.on_unprobed_write(bytes, took);
     }
 }
 

@@ -16,9 +16,10 @@ use crate::path::{TablePath, TableStore, require_level};
 use holdfast_base::snapshot_rows::SnapshotRisk;
 use holdfast_common::limits::SOURCE_FILES_MAX;
 use holdfast_dataflow::connector::{
-    Changelog, ConnectorError, Source, SourceContext, SourceReader, SplitState,
+    Changelog, ConnectorError, Source, SourceContext, SourceProperties, SourceReader, SplitState,
 };
 use holdfast_dataflow::graph::TableSpec;
+use holdfast_dataflow::resnapshot::SnapshotSupport;
 use holdfast_formats::FileCodec;
 use holdfast_storage::StoreSettings;
 use regex::Regex;
@@ -134,16 +135,21 @@ impl FileSource {
 }
 
 impl Source for FileSource {
-    fn bounded(&self) -> bool {
-        self.table.monitor.is_none()
+    fn properties(&self) -> SourceProperties {
+        SourceProperties {
+            is_bounded: self.table.monitor.is_none(),
+            changelog: self.format.changelog(),
+            snapshots: SnapshotSupport::None,
+            idle_timeout: None,
+            watermark_interval: None,
+            commits_offsets: false,
+            leftover: None,
+            has_lookup: Ok(false),
+        }
     }
 
     fn check_replay(&self, replay: &holdfast_dataflow::connector::Replay) -> Result<(), ConnectorError> {
         super::replay::check(&*self.table_for_reader()?, &self.format, replay)
-    }
-
-    fn changelog(&self) -> Changelog {
-        self.format.changelog()
     }
 
     fn reader(
@@ -151,7 +157,7 @@ impl Source for FileSource {
         mut context: SourceContext,
         restored: Vec<SplitState>,
     ) -> Result<Box<dyn SourceReader>, ConnectorError> {
-        if self.changelog() != Changelog::Append {
+        if self.format.changelog() != Changelog::Append {
             if context.subtask > 0 {
                 return Ok(Box::new(EmptyReader));
             }
@@ -173,7 +179,7 @@ impl Source for FileSource {
         require_level(context.feature_level, &table.root.to_string_lossy())?;
         let warnings = (context.subtask == 0).then(|| Arc::clone(&context.warnings));
         let reader = BackgroundReader::start(table.clone(), context, start)?;
-        if let Some(warnings) = warnings.filter(|_| self.bounded()) {
+        if let Some(warnings) = warnings.filter(|_| self.table.monitor.is_none()) {
             for path in objects.empty_open_files()? {
                 let what = "files that a writer still has open, and that are read as empty";
                 warnings.report(what, 1, || {
@@ -184,7 +190,7 @@ impl Source for FileSource {
                 });
             }
         }
-        if is_first_start && self.bounded() && objects.is_prefix_empty() {
+        if is_first_start && self.table.monitor.is_none() && objects.is_prefix_empty() {
             return Err(ConnectorError::io(format!(
                 "cannot read '{}': there is no such file, and none below it",
                 table.root.display()

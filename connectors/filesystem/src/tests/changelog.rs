@@ -70,7 +70,7 @@ fn one_subtask_reads_all_changes_in_their_order_also_after_a_restart() {
 fn kinds_stay_with_their_rows_on_the_way_to_partitions() {
     let options = [DEBEZIUM, ("sink.partition-commit.policy.kind", "success-file")];
     let fixture = SinkHarness::of(Some("memory://"), &options, &COLUMNS, &[1]);
-    assert_eq!(fixture.sink.changelog(), Changelog::Retract);
+    assert_eq!(fixture.sink.properties().changelog, Changelog::Retract);
     let (ids, folders) = (
         Int64Array::from(vec![1, 2, 3]),
         StringArray::from(vec!["b", "a", "b"]),

@@ -97,7 +97,10 @@ fn a_job_from_a_savepoint_reports_a_table_without_earlier_commits() {
 #[test]
 fn output_is_not_lost_on_a_worker_that_sees_the_catalog_but_not_the_tables_files() {
     let lake = TestLake::new();
-    assert_eq!(lake.sink.shared_directory().as_deref(), Some(lake.dir.path()));
+    assert_eq!(
+        lake.sink.properties().shared_directory.as_deref(),
+        Some(lake.dir.path())
+    );
     lake.commit(&[lake.prepared(JOB, 0, 1)]);
     let pending = [lake.prepared(JOB, 0, 3)];
     let list = lake

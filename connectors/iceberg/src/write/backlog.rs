@@ -1,5 +1,6 @@
 //! Bounds the rows that wait to be encoded, since a barrier waits behind them. Pure: the writer measures the times.
 
+use holdfast_dataflow::buffer_limit::BufferLimit;
 use std::time::Duration;
 
 const QUEUED_BYTES_MAX: usize = 8 << 20;
@@ -10,19 +11,21 @@ pub(super) struct IcebergBacklog {
     rows: usize,
     bytes: usize,
     /// `None` without buffer debloating.
-    target: Option<Duration>,
-    /// The rows that take the target time at the speed of the last write. Before the first write, one batch fills the queue.
-    rows_max: usize,
+    rows_max: Option<BufferLimit>,
 }
 
 impl IcebergBacklog {
     pub(super) fn debloat(&mut self, target: Duration) {
-        self.target = Some(target);
+        self.rows_max = Some(BufferLimit::new(target, 1, 1..=QUEUED_BYTES_MAX));
     }
 
     /// An empty queue is never full.
     pub(super) fn is_full(&self) -> bool {
-        self.bytes >= QUEUED_BYTES_MAX || (self.target.is_some() && self.rows > self.rows_max)
+        self.bytes >= QUEUED_BYTES_MAX
+            || self
+                .rows_max
+                .as_ref()
+                .is_some_and(|limit| self.rows >= limit.get())
     }
 
     pub(super) fn on_queued(&mut self, rows: usize, bytes: usize) {
@@ -33,11 +36,12 @@ impl IcebergBacklog {
     /// A queued batch is written. Returns whether the queue was full, so that its task must be woken.
     pub(super) fn on_written(&mut self, rows: usize, bytes: usize, took: Duration) -> bool {
         let was_full = self.is_full();
+        if let Some(limit) = &mut self.rows_max {
+            // A barrier waits for the whole queue, so the limit gets the time of all its rows at this batch's speed.
+            limit.on_write(self.rows, took.mul_f64(self.rows as f64 / rows.max(1) as f64));
+        }
         self.rows -= rows;
         self.bytes -= bytes;
-        if let Some(target) = self.target {
-            self.rows_max = (target.as_micros() * rows as u128 / took.as_micros().max(1)) as usize;
-        }
         was_full
     }
 }
@@ -61,9 +65,11 @@ mod tests {
         let mut backlog = IcebergBacklog::default();
         backlog.debloat(Duration::from_millis(100));
         assert_eq!(fill(&mut backlog, 80), 1);
-        assert!(backlog.on_written(10, 80, Duration::from_millis(20)));
-        assert_eq!(fill(&mut backlog, 80), 6);
-        assert!(backlog.on_written(10, 80, Duration::from_secs(5)));
+        for _ in 0..10 {
+            assert!(backlog.on_written(10, 80, Duration::from_millis(20)));
+            fill(&mut backlog, 80);
+        }
+        assert_eq!(backlog.rows, 50);
         for _ in 0..5 {
             assert!(backlog.on_written(10, 80, Duration::from_secs(5)));
         }

@@ -38,7 +38,12 @@ fn is_idle(moment: &ApiSnapshot, job: &Job, graph: &JobGraph, sink: &str, manife
 /// Whether a sink's output becomes visible only with a checkpoint.
 fn is_exactly_once(api: &Api, graph: &JobGraph, sink: &str) -> bool {
     let table = graph.sinks().find(|(uid, _)| uid == sink);
-    table.is_some_and(|(_, table)| api.deps.registry.sink(table).is_ok_and(|sink| sink.commits()))
+    table.is_some_and(|(_, table)| {
+        api.deps
+            .registry
+            .sink(table)
+            .is_ok_and(|sink| sink.properties().commits)
+    })
 }
 
 /// By the uids of the plan's sinks. `has_continued` is the result of [`has_continued`].

@@ -220,7 +220,7 @@ pub fn explain_job(graph: &JobGraph, registry: &dyn ConnectorRegistry, text: Str
                 location: registry
                     .sink(table)
                     .ok()
-                    .and_then(|sink| sink.location())
+                    .and_then(|sink| sink.properties().location)
                     .map(|location| secrets::shown("", &location)),
                 columns: table.schema.fields().iter().map(|f| f.name().clone()).collect(),
             })

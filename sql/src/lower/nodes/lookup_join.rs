@@ -48,7 +48,8 @@ impl Lowering<'_> {
         let table = lookup_side.table;
         if !self
             .connector_of(table)?
-            .has_lookup()
+            .properties()
+            .has_lookup
             .map_err(|error| table.invalid_source(error))?
         {
             let supported =

@@ -57,7 +57,7 @@ impl Lowering<'_> {
             .unwrap_or_else(|| (0..table.schema.fields().len()).collect());
         let key = table.key();
         let ttl_ms = self.exec_options.ttl_ms(None);
-        let normalizes = match source.changelog() {
+        let normalizes = match source.properties().changelog {
             _ if self.path == SinkPath::Versions => false,
             Changelog::Append => false,
             Changelog::Upsert => true,
@@ -78,7 +78,7 @@ impl Lowering<'_> {
             return Err(PlanError::new(table.declared, text));
         }
         let differs_on_retraction = |column: &usize| differs_on_retraction(table, *column);
-        let recalls = source.changelog() == Changelog::Retract
+        let recalls = source.properties().changelog == Changelog::Retract
             && !matches!(self.path, SinkPath::ByKey | SinkPath::Versions)
             && read.iter().any(differs_on_retraction);
         if normalizes || recalls {
@@ -120,8 +120,8 @@ impl Lowering<'_> {
             };
             self.dag.add_line(table.declared.line);
             upstream = self.by_key(spec, upstream, &keys);
-            let is_added =
-                source.changelog() == Changelog::Retract && !self.exec_options.has_duplicate_changes;
+            let is_added = source.properties().changelog == Changelog::Retract
+                && !self.exec_options.has_duplicate_changes;
             let lineage = match (self.path, ttl_ms) {
                 (SinkPath::ThroughState | SinkPath::OtherKey, Some(_)) => {
                     Some(OperatorLineage::ExpiringNormalize)
@@ -183,7 +183,7 @@ impl Lowering<'_> {
             None => None,
         };
         let mut spec = table.spec.clone();
-        spec.snapshots = source.snapshots();
+        spec.snapshots = source.properties().snapshots;
         if let Some(read) = self.read.get(&table.name) {
             spec.unread = unread(table, read);
         }
@@ -192,9 +192,9 @@ impl Lowering<'_> {
                 table: spec,
                 computed,
                 watermark,
-                bounded: source.bounded(),
-                commits_offsets: source.commits_offsets(),
-                changes: source.changelog() != Changelog::Append,
+                bounded: source.properties().is_bounded,
+                commits_offsets: source.properties().commits_offsets,
+                changes: source.properties().changelog != Changelog::Append,
             }),
             schema: Arc::clone(&table.schema),
             inputs: Vec::new(),
@@ -202,7 +202,7 @@ impl Lowering<'_> {
         };
         let id = self.dag.add_from(node, [table.declared.line].into());
         let key = table.key();
-        let changelog = source.changelog();
+        let changelog = source.properties().changelog;
         self.dag
             .set_lineage(id, OperatorLineage::Source { key, changelog });
         self.dag

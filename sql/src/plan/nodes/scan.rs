@@ -29,7 +29,7 @@ impl LogicalNode for TableScan {
 
     fn key_rule(&self, context: KeyContext<'_>) -> KeyRule<'_> {
         let source = scanned_table(&self.source).and_then(|table| context.registry.source(&table.spec).ok());
-        let is_updating = source.is_some_and(|source| source.changelog() != Changelog::Append);
+        let is_updating = source.is_some_and(|source| source.properties().changelog != Changelog::Append);
         KeyRule::Own(primary_key(self).filter(|_| is_updating))
     }
 

@@ -17,7 +17,6 @@ use holdfast_proto::control::{
 use holdfast_proto::snapshot::{self, KeyedObject, Manifest, ObjectRef, SinkCommittables};
 pub(super) use holdfast_storage::checksum;
 use holdfast_storage::{StorageError, manifest_decode};
-use holdfast_worker::operators::Operator;
 use std::collections::{BTreeMap, BTreeSet};
 use tokio_util::sync::CancellationToken;
 

@@ -180,13 +180,13 @@ pub fn only_jobs_leave_a_slot(server: &mut Server) -> Result<()> {
         ..job.clone()
     };
     let registry = holdfast_connectors::registry();
-    let leftover = registry.source(&job)?.leftover().unwrap_or_default();
+    let leftover = registry.source(&job)?.properties().leftover.unwrap_or_default();
     ensure!(
         leftover.contains("pg_drop_replication_slot('holdfast')"),
         "{leftover}"
     );
     ensure!(
-        registry.source(&query)?.leftover().is_none(),
+        registry.source(&query)?.properties().leftover.is_none(),
         "the query leaves a slot"
     );
     let mut capture = Capture::start(vec![query])?;

@@ -9,11 +9,12 @@ use arrow::datatypes::{Field, FieldRef, SchemaRef};
 use holdfast_common::limits::BATCH_ROWS;
 use holdfast_dataflow::catalog::{CatalogRequest, CatalogResponse};
 use holdfast_dataflow::connector::{
-    COLLECT, Cells, ConnectorError, ConnectorRegistry, SAVEPOINT_METADATA, Sink, Source, SourceBatch,
-    SourceContext, SourcePoll, SourceReader, SplitState, Wake,
+    COLLECT, Cells, Changelog, ConnectorError, ConnectorRegistry, SAVEPOINT_METADATA, Sink, Source,
+    SourceBatch, SourceContext, SourcePoll, SourceProperties, SourceReader, SplitState, Wake,
 };
 use holdfast_dataflow::descriptor::{ConnectorDescriptor, LocationOption, TableDirection, require_connector};
 use holdfast_dataflow::graph::{SCAN_PARALLELISM, TableSpec};
+use holdfast_dataflow::resnapshot::SnapshotSupport;
 use holdfast_dataflow::watermark_alignment::ALIGNMENT_OPTIONS;
 use holdfast_storage::StoreSettings;
 use holdfast_storage::savepoint::{Savepoint, SavepointError, normalize_url};
@@ -261,8 +262,17 @@ impl SavepointTable {
 }
 
 impl Source for SavepointTable {
-    fn bounded(&self) -> bool {
-        true
+    fn properties(&self) -> SourceProperties {
+        SourceProperties {
+            is_bounded: true,
+            changelog: Changelog::Append,
+            snapshots: SnapshotSupport::None,
+            idle_timeout: None,
+            watermark_interval: None,
+            commits_offsets: false,
+            leftover: None,
+            has_lookup: Ok(false),
+        }
     }
 
     fn reader(

@@ -163,9 +163,13 @@ impl TaskBuilder<'_> {
         let setting = |option| self.deployment.settings.get(option);
         let timing = SourceTiming {
             watermark_interval: source
-                .watermark_interval()
+                .properties()
+                .watermark_interval
                 .unwrap_or(setting(&WATERMARK_INTERVAL)?),
-            idle_timeout: source.idle_timeout().unwrap_or(setting(&IDLE_TIMEOUT)?),
+            idle_timeout: source
+                .properties()
+                .idle_timeout
+                .unwrap_or(setting(&IDLE_TIMEOUT)?),
             window_ends: WindowEnds::of(&self.deployment.graph),
         };
         SourceHead::new(spec, reader, &splits, timing, self.env.clock.now_ms())
@@ -287,6 +291,7 @@ impl TaskBuilder<'_> {
             },
             label: operator_label(&node.name, &node.lines),
             written: cell.counters.records_out.clone(),
+            debloating: self.debloating,
             held_changes: cell.counters.held_changes.clone(),
             held_interval: HELD_CHANGES_INTERVAL.max(self.deployment.settings.get(&CHECKPOINT_MIN_PAUSE)?),
             warnings: cell.counters.warnings.clone(),
@@ -323,7 +328,7 @@ impl TaskBuilder<'_> {
                     _ => state.reached(&node.uid, &range, groups)?,
                 },
             };
-            if matches!(operator.processing_time(), ProcessingTime::Stored(_)) {
+            if matches!(operator.properties().processing_time, ProcessingTime::Stored(_)) {
                 self.rewind_processing_time(&mut restored, cell);
             }
             operator.restore(restored).map_err(EngineError::Restore)?;

@@ -4,7 +4,7 @@ use super::{Activity, StreamTask, TaskInput, TaskPhase};
 use crate::engine::api::EngineEvent;
 use crate::engine::capture::{CapturedOperator, CapturedState};
 use crate::flow::event::Barrier;
-use crate::operators::{NO_WATERMARK, OperatorError, OperatorFailure, SnapshotError};
+use crate::operators::{NO_WATERMARK, OperatorError, OperatorFailure, SnapshotError, TaskNotice};
 use holdfast_common::inject::points;
 use holdfast_common::{CheckpointId, inject};
 use holdfast_dataflow::connector::{Committable, ConnectorErrorKind, PrepareJob};
@@ -25,20 +25,23 @@ impl StreamTask {
         }
     }
 
-    pub(super) fn notify_checkpoint_complete(&mut self, checkpoint: CheckpointId) {
+    pub(super) fn notify_checkpoint_complete(
+        &mut self,
+        checkpoint: CheckpointId,
+    ) -> Result<(), OperatorError> {
         if checkpoint <= self.last_completed {
-            return;
+            return Ok(());
         }
         self.last_completed = checkpoint;
         self.is_held = false;
         self.cell.checkpoints.on_complete(checkpoint);
-        self.chain.notify_checkpoint_complete(checkpoint);
         for dead_letters in &mut self.rejections.dead_letters {
             dead_letters.notify_checkpoint_complete(checkpoint);
         }
         if let TaskInput::Source(_, head) = &mut self.head {
             head.notify_checkpoint_complete(checkpoint);
         }
+        self.chain.notify(TaskNotice::CheckpointComplete(checkpoint))
     }
 
     /// Advances a checkpoint in progress although output is pending, if that output can wait. Returns whether it did.

@@ -3,7 +3,9 @@
 use super::{Activity, StreamTask, TaskInput, TaskPhase};
 use crate::engine::input::InputPoll;
 use crate::flow::event::Barrier;
-use crate::operators::{BatchOrigins, END_WATERMARK, ErrorKind, NO_WATERMARK, OperatorError, SourceStep};
+use crate::operators::{
+    BatchOrigins, END_WATERMARK, ErrorKind, NO_WATERMARK, OperatorError, SourceStep, TaskNotice,
+};
 use holdfast_dataflow::rows::RowBatch;
 use std::sync::atomic::Ordering;
 
@@ -67,7 +69,7 @@ impl StreamTask {
             };
         if has_caught_up {
             self.is_replaying = false;
-            self.chain.end_replay()?;
+            self.chain.notify(TaskNotice::EndOfReplay)?;
             self.output.caught_up()?;
         }
         Ok(has_caught_up)
@@ -81,7 +83,7 @@ impl StreamTask {
         self.chain.flush();
         if !self.chain.is_busy() {
             self.marker = None;
-            self.chain.on_marker(marker)?;
+            self.chain.notify(TaskNotice::Marker(marker))?;
             self.output.marker(marker)?;
         }
         Ok(true)
@@ -162,7 +164,7 @@ impl StreamTask {
                 }
                 if let Some(checkpoint) = outcome.capture {
                     let last_completed = barrier.map_or(self.last_completed, |b| b.last_completed);
-                    self.notify_checkpoint_complete(last_completed);
+                    self.notify_checkpoint_complete(last_completed)?;
                     let barrier = Barrier {
                         checkpoint,
                         last_completed: self.last_completed,

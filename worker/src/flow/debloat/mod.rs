@@ -1,29 +1,29 @@
-//! Buffer debloating: bounds the rows that wait before a task by the time that they take, so that barriers pass under
-//! backpressure. Pure: the time is an argument.
+//! The controller of backpressure, which Flink calls buffer debloating. It bounds the rows that wait before a task by the time
+//! that they take, and with them the delay of a barrier. Pure: the time is an argument.
 //!
-//! A task has a *limit*: the rows that it takes per target time of backpressure. Its channels share the limit, and a source
-//! reads half of it at once. Backpressure is a wait for a full sink or a user-defined function, the time in a sink's blocking
-//! write, or a wait for a channel whose receiver has backpressure itself. No other work lowers the limit, so a job that is bound
-//! by CPU keeps full batches.
+//! A task has a *limit*: the rows that it takes in the target time. Its channels share the limit, and a source reads half of it
+//! at once. The task's own work counts towards that time, and so does each wait, by its [`WaitReason`]. The channels of a fast
+//! task are full by their bytes before they reach the limit, so that task keeps full batches.
 //!
-//! A function's latency lengthens the target time of its task, and of the tasks before it. If a call of one row took half of the
-//! target time, batches would otherwise shrink to one row and stay there.
+//! The latency of a batch lengthens the target time of its task, and of the tasks before it. If a call of one row took half of
+//! the target time, batches would otherwise shrink to one row and stay there.
 
-mod call_latency;
+mod latency;
 #[cfg(test)]
 mod tests;
 
 use super::channel::Grant;
-use call_latency::CallLatency;
-use holdfast_common::limits::BATCH_ROWS;
+use holdfast_common::limits::{BATCH_ROWS, TASK_POLLS_PER_STEP};
+use latency::BatchLatency;
 use std::num::NonZeroU8;
 use std::time::Duration;
 
 /// A limit of this many rows limits nothing: the channels' bytes end before.
 const ROWS_MAX: usize = 1 << 20;
-/// The limit of a task that starts small, or has been idle for long. One row may become thousands.
-const ROWS_AT_START: usize = 8;
-/// What remains of the measurements after each period, in which the task takes its limit or waits for the target time.
+/// The limit of a task that starts small, or has been idle for long. One row may become thousands, and the smallest batches
+/// measure the latency.
+const ROWS_AT_START: usize = 2 * SMALLEST_BATCH_ROWS;
+/// What remains of the measurements after each period, in which the task takes its limit or spends the target time.
 const KEPT_PER_PERIOD: f64 = 0.875;
 /// How much a wait for input counts beside backpressure. A burst then meets a limit that is at most ten times too high, and a
 /// sender may be ten target times away before its round trips lower the limit.
@@ -36,8 +36,8 @@ const MINI_BATCH_ROWS_AT_START: usize = 256;
 const HELD_LIMITS: usize = 2;
 /// It always holds this many, so that a few deletions after a quiet time are not delayed.
 const HELD_ROWS_MIN: usize = 256;
-/// Latencies of a function that are added to the target time for each channel. A channel holds two batches, so a call may take
-/// twice the latency.
+/// Latencies that are added to the target time for each channel. A channel holds two batches, so a batch may take twice the
+/// latency.
 const LATENCIES_PER_CHANNEL: f64 = 4.0;
 /// The two rows of an update are never divided.
 const SMALLEST_BATCH_ROWS: usize = 2;
@@ -46,39 +46,44 @@ const SMALLEST_BATCH_ROWS: usize = 2;
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Debloating {
     /// How long the rows before a task may take.
-    pub target_ms: u64,
+    pub target: Duration,
     /// Whether limits start small. If not, nothing is limited before there is backpressure.
     pub starts_small: bool,
     /// Whether limits also follow the input's rate.
     pub follows_input: bool,
-    /// The time between two checkpoints, if sinks that upload at them are [throttled](super::upload_throttle).
+    /// The time between two checkpoints, if sinks that upload at them are throttled.
     pub upload_interval: Option<Duration>,
 }
 
-/// What a task waits for.
+/// Why a task waits. Only [`Self::Throttled`] ends by itself: for all others, something wakes the task.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum WaitReason {
-    /// Its full sink.
-    Sink,
-    /// A user-defined function.
-    Function,
-    /// A task with this [`Grant::backpressure`].
-    Receiver(NonZeroU8),
-    /// Rows, or the end of a pause.
+    /// A sink's buffer is full.
+    Full,
+    /// An operator awaits the reply to a request of so many rows, as from a user-defined function or a lookup table.
+    Call { rows: usize },
+    /// A sink that only a barrier can empty accepts no rows for this time. The task ignores that from a checkpoint's trigger to
+    /// its barrier: those rows are part of the checkpoint anyway, so holding them back would only delay it.
+    Throttled(Duration),
+    /// A channel has no credit. The wait counts only with the receiver's [`Grant::backpressure`], since fewer rows do not help
+    /// against the round trips of a network.
+    Receiver(Option<NonZeroU8>),
+    /// There are no rows to take.
     Input,
 }
 
-/// Rows that a task has taken, and the waits that they have cost, in target times.
+/// Rows that a task has taken, and what they have cost, in target times.
 #[derive(Debug, Clone, Copy, Default)]
 struct ThroughputSample {
     rows: f64,
+    work: f64,
     backpressure: f64,
     idle: f64,
 }
 
 impl ThroughputSample {
-    fn waited(&self) -> f64 {
-        self.backpressure + self.idle * IDLE_WEIGHT
+    fn time(&self) -> f64 {
+        self.work + self.backpressure + self.idle * IDLE_WEIGHT
     }
 }
 
@@ -94,15 +99,18 @@ pub struct Debloater {
     period: ThroughputSample,
     /// The rows of both, by channel.
     channel_rows: Vec<f64>,
-    /// The wait that is in progress, and its start.
-    waiting: Option<(WaitReason, u64)>,
-    /// The target times for which the sink has blocked the current step.
-    blocked_in_step: f64,
+    waiting: Option<WaitReason>,
+    /// The time up to which work and waits are counted.
+    counted_us: u64,
+    step_work: Duration,
+    /// Whether the limit has made the current batch as small as possible.
+    is_probe: bool,
     /// The most rows that an upsert buffer has held, and paused for, since it last held few.
     held_rows_max: usize,
     /// Start and length of the pause that is in progress.
     pause_ms: Option<(u64, u64)>,
-    call_latency: CallLatency,
+    call_latency: BatchLatency,
+    work_latency: BatchLatency,
     /// Of the receiver that the task has last waited for.
     receiver_factor: NonZeroU8,
 }
@@ -123,19 +131,23 @@ impl Debloater {
             period: ThroughputSample::default(),
             channel_rows: vec![0.0; channels],
             waiting: None,
-            blocked_in_step: 0.0,
+            counted_us: 0,
+            step_work: Duration::ZERO,
+            is_probe: false,
             held_rows_max: 0,
             pause_ms: None,
-            call_latency: CallLatency::default(),
+            call_latency: BatchLatency::default(),
+            work_latency: BatchLatency::default(),
             receiver_factor: NonZeroU8::MIN,
         }
     }
 
     /// The task has taken rows from a channel, or from its source.
     pub fn on_rows(&mut self, channel: Option<usize>, rows: usize) {
-        let is_limit_lowest = self.limit < 2 * SMALLEST_BATCH_ROWS * self.inputs();
-        self.call_latency
-            .on_batch(is_limit_lowest && rows <= SMALLEST_BATCH_ROWS);
+        let is_limit_lowest = self.limit <= ROWS_AT_START * self.inputs();
+        self.is_probe = is_limit_lowest && rows <= SMALLEST_BATCH_ROWS;
+        self.call_latency.on_batch();
+        self.work_latency.on_batch();
         self.rows_taken = self.rows_taken.saturating_add(rows);
         self.period.rows += rows as f64;
         if let Some(channel_rows) = channel.and_then(|channel| self.channel_rows.get_mut(channel)) {
@@ -143,40 +155,53 @@ impl Debloater {
         }
     }
 
-    /// The task begins to wait.
-    pub fn on_wait(&mut self, wait: WaitReason, now_ms: u64) {
-        self.waiting = Some((wait, now_ms));
+    /// The time that has passed since the last call, also in target times. A clock that was set back counts as no time.
+    fn count_until(&mut self, now_us: u64) -> (Duration, f64) {
+        let since_us = std::mem::replace(&mut self.counted_us, now_us);
+        let time = Duration::from_micros(now_us.saturating_sub(since_us));
+        (time, time.div_duration_f64(self.settings.target))
     }
 
-    /// The task's sink has blocked it for this time. Returns whether the step must end, because a trigger and the slot's
-    /// other tasks have waited for the target time.
-    pub fn on_blocked(&mut self, time: Duration) -> bool {
-        let targets = time.div_duration_f64(Duration::from_millis(self.settings.target_ms.max(1)));
-        self.period.backpressure += targets;
-        self.blocked_in_step += targets;
-        self.blocked_in_step >= 1.0
-    }
-
-    /// The task is stepped again.
-    pub fn on_step(&mut self, now_ms: u64) {
-        self.blocked_in_step = 0.0;
-        let Some((wait, since_ms)) = self.waiting.take() else {
-            return;
-        };
-        let targets = now_ms.saturating_sub(since_ms) as f64 / self.settings.target_ms.max(1) as f64;
-        match wait {
-            WaitReason::Sink => self.period.backpressure += targets,
-            WaitReason::Function => {
+    /// A step begins, which ends the task's wait. Without a wait, the time since the last step was that of the slot's other
+    /// tasks. It does not count, since fewer rows of this task would not shorten it.
+    pub fn on_step(&mut self, now_us: u64) {
+        self.step_work = Duration::ZERO;
+        let (time, targets) = self.count_until(now_us);
+        match self.waiting.take() {
+            Some(WaitReason::Full | WaitReason::Throttled(_)) => self.period.backpressure += targets,
+            Some(WaitReason::Call { rows }) => {
                 self.period.backpressure += targets;
-                self.call_latency.on_waited(targets);
+                self.call_latency
+                    .on_time(time, self.is_probe || rows <= SMALLEST_BATCH_ROWS);
             }
-            WaitReason::Receiver(factor) => {
+            Some(WaitReason::Receiver(Some(factor))) => {
                 self.period.backpressure += targets;
                 self.receiver_factor = factor;
             }
-            WaitReason::Input if self.settings.follows_input => self.period.idle += targets,
-            WaitReason::Input => {}
+            Some(WaitReason::Input) if self.settings.follows_input => self.period.idle += targets,
+            Some(WaitReason::Input | WaitReason::Receiver(None)) | None => {}
         }
+    }
+
+    /// Whether a step of full batches would exceed the limit. The task then times each unit of work, and else only the step.
+    #[must_use]
+    pub fn times_each_unit(&self) -> bool {
+        self.limit < TASK_POLLS_PER_STEP * BATCH_ROWS
+    }
+
+    /// The task has worked until now. Returns whether the step must end, because a trigger and the slot's other tasks have
+    /// waited for the target time.
+    pub fn on_worked(&mut self, now_us: u64) -> bool {
+        let (time, targets) = self.count_until(now_us);
+        self.period.work += targets;
+        self.work_latency.on_time(time, self.is_probe);
+        self.step_work += time;
+        self.step_work >= self.settings.target
+    }
+
+    /// The step has ended, and the task waits until the next one.
+    pub fn on_wait(&mut self, reason: WaitReason) {
+        self.waiting = Some(reason);
     }
 
     /// Sets a new limit if a period has ended, and returns whether it has. The task calls it when it could take input, so that
@@ -184,7 +209,7 @@ impl Debloater {
     pub fn update(&mut self) -> bool {
         let limit = self.limit as f64;
         let factor = f64::from(self.target_factor().get());
-        let periods = (self.period.rows / limit).max(self.period.waited() / factor);
+        let periods = (self.period.rows / limit).max(self.period.time() / factor);
         if periods < 1.0 {
             return false;
         }
@@ -192,13 +217,14 @@ impl Debloater {
         let period = std::mem::take(&mut self.period);
         self.past = ThroughputSample {
             rows: self.past.rows * kept + period.rows,
+            work: self.past.work * kept + period.work,
             backpressure: self.past.backpressure * kept + period.backpressure,
             idle: self.past.idle * kept + period.idle,
         };
         self.channel_rows.iter_mut().for_each(|rows| *rows *= kept);
         // Buffers further down take rows without a wait, so a rate is believed only step by step.
         let grown = limit + (period.rows.min(limit) / 2.0).ceil();
-        let measured = factor * self.past.rows / self.past.waited().max(f64::EPSILON);
+        let measured = factor * self.past.rows / self.past.time().max(f64::EPSILON);
         let least = if self.is_backpressured() { 1 } else { ROWS_AT_START };
         self.limit = (grown.min(measured) as usize).clamp(least, ROWS_MAX);
         true
@@ -211,14 +237,20 @@ impl Debloater {
 
     /// By which the target time is lengthened.
     fn target_factor(&self) -> NonZeroU8 {
-        let added = self.call_latency.get() * LATENCIES_PER_CHANNEL * self.inputs() as f64;
+        let latency =
+            (self.call_latency.get() + self.work_latency.get()).div_duration_f64(self.settings.target);
+        let added = latency * LATENCIES_PER_CHANNEL * self.inputs() as f64;
         let own = NonZeroU8::MIN.saturating_add(added.round() as u8);
         own.max(self.receiver_factor)
     }
 
-    /// Whether the task has had backpressure of late.
+    /// Whether the task has had backpressure of late. Its own work is none if its input is what sets the limit.
     fn is_backpressured(&self) -> bool {
-        self.past.backpressure >= 1.0 - KEPT_PER_PERIOD
+        let work = match self.past.work >= self.past.idle * IDLE_WEIGHT {
+            true => self.past.work,
+            false => 0.0,
+        };
+        self.past.backpressure + work >= 1.0 - KEPT_PER_PERIOD
     }
 
     /// What each channel may hold: its share of the recent rows, and at least an equal share.
@@ -260,7 +292,8 @@ impl Debloater {
         }
         let new_rows = held_rows.saturating_sub(self.held_rows_max.max(free_rows));
         if self.pause_ms.is_none() && new_rows > self.limit / 4 {
-            let length_ms = self.settings.target_ms * new_rows.min(self.limit) as u64 / self.limit as u64;
+            let length_ms =
+                self.settings.target.as_millis() as u64 * new_rows.min(self.limit) as u64 / self.limit as u64;
             (self.held_rows_max, self.pause_ms) = (held_rows, Some((now_ms, length_ms)));
         }
         // A clock that was set back ends the pause early, never late.

@@ -13,7 +13,7 @@ const POLLS_PER_MS: usize = 4;
 
 fn settings(starts_small: bool) -> Debloating {
     Debloating {
-        target_ms: TARGET_MS,
+        target: Duration::from_millis(TARGET_MS),
         starts_small,
         follows_input: starts_small,
         upload_interval: None,
@@ -84,19 +84,24 @@ impl Model {
             self.written += written;
             self.cpu_backlog = (self.cpu_backlog - self.cpu_rate).max(0.0);
             for index in 0..self.stages.len() {
-                self.stages[index].debloater.on_step(self.now_ms);
-                if let Err(Some(wait)) = (0..POLLS_PER_MS).try_for_each(|_| self.step_once(index)) {
-                    self.stages[index].debloater.on_wait(wait, self.now_ms);
+                self.stages[index].debloater.on_step(self.now_ms * 1000);
+                match (0..POLLS_PER_MS).try_for_each(|_| self.step_once(index)) {
+                    Err(Some(wait)) => self.stages[index].debloater.on_wait(wait),
+                    Err(None) => {
+                        self.stages[index].debloater.on_worked((self.now_ms + 1) * 1000);
+                    }
+                    Ok(()) => {}
                 }
             }
         }
         (self.written - before) / millis as f64
     }
 
-    /// One unit of work, or what the task waits for instead.
+    /// One unit of work, or what the task waits for instead. With `None` it works for the whole millisecond.
     fn step_once(&mut self, index: usize) -> Result<(), Option<WaitReason>> {
         if self.now_ms < self.stages[index].reply_at_ms {
-            return Err(Some(WaitReason::Function));
+            let rows = self.stages[index].output;
+            return Err(Some(WaitReason::Call { rows }));
         }
         self.pass_on(index)?;
         let stage = &mut self.stages[index];
@@ -118,7 +123,7 @@ impl Model {
         let (call_ms, row_ms) = stage.function_ms;
         stage.reply_at_ms = self.now_ms + call_ms + (row_ms * rows as f64) as u64;
         match stage.reply_at_ms > self.now_ms {
-            true => Err(Some(WaitReason::Function)),
+            true => Err(Some(WaitReason::Call { rows })),
             false => Ok(()),
         }
     }
@@ -135,7 +140,7 @@ impl Model {
             }
             let is_full = self.sink_backlog > self.sink_rate * TARGET_MS as f64;
             return if is_full {
-                Err(Some(WaitReason::Sink))
+                Err(Some(WaitReason::Full))
             } else {
                 Ok(())
             };
@@ -145,7 +150,7 @@ impl Model {
             let rows = grant.first_rows(*output).min(BATCH_ROWS);
             let charge = grant.charge(rows, rows * ROW_BYTES);
             if !next.credit.take(charge) {
-                return Err(grant.backpressure.map(WaitReason::Receiver));
+                return Err(Some(WaitReason::Receiver(grant.backpressure)));
             }
             next.channel
                 .push_back((self.now_ms + self.latency_ms, rows, charge));
@@ -209,7 +214,7 @@ proptest! {
 
     /// Such as a pandas function that sends each batch to a model. The rows alone would allow one in a millisecond.
     #[test]
-    fn the_latency_of_a_function_leaves_it_large_batches(tasks in 1usize..4, at in 0usize..3, call_ms in 60u64..1000) {
+    fn the_latency_of_a_function_leaves_it_large_batches(tasks in 1usize..4, at in 0usize..3, call_ms in 10u64..1000) {
         let mut job = Model::new(&vec![1; tasks], true, 1);
         job.stages[at % tasks].function_ms = (call_ms, 1.0);
         job.run(300 * call_ms);
@@ -232,7 +237,7 @@ proptest! {
     }
 
     #[test]
-    fn a_job_that_is_bound_by_cpu_has_full_batches(starts_small: bool, tasks in 1usize..4, rate in 10.0..2000.0) {
+    fn a_fast_job_that_is_bound_by_cpu_has_full_batches(starts_small: bool, tasks in 1usize..4, rate in 150.0..2000.0) {
         let mut job = Model::new(&vec![1; tasks], starts_small, 1);
         job.cpu_rate = rate;
         job.run(5000);
@@ -253,10 +258,10 @@ fn a_quiet_task_meets_a_burst_with_a_small_limit() {
     let mut debloater = Debloater::new(settings(true), 0);
     // A hundred rows a second, for an hour.
     for second in 0..3600 {
-        debloater.on_step(second * 1000);
+        debloater.on_step(second * 1_000_000);
         debloater.update();
         debloater.on_rows(None, 100);
-        debloater.on_wait(WaitReason::Input, second * 1000);
+        debloater.on_wait(WaitReason::Input);
     }
     assert!((45..=55).contains(&debloater.source_batch_rows()));
 }
@@ -271,29 +276,26 @@ fn mini_batches_start_small_if_limits_do() {
 }
 
 #[test]
-fn blocking_writes_set_the_limit_and_waits_for_input_do_not() {
+fn work_sets_the_limit_and_waits_for_input_do_not() {
     let settings = Debloating {
         follows_input: false,
         ..settings(true)
     };
-    for (row_time, batch_rows) in [
-        (Duration::from_micros(500), 99..=100),
-        (Duration::from_micros(1), BATCH_ROWS..=BATCH_ROWS),
-    ] {
+    for (row_us, batch_rows) in [(500, 99..=100), (1, BATCH_ROWS..=BATCH_ROWS)] {
         let mut debloater = Debloater::new(settings, 0);
         for second in 0..100 {
-            debloater.on_step(second * 1000);
+            debloater.on_step(second * 1_000_000);
             debloater.update();
             let rows = debloater.source_batch_rows();
             debloater.on_rows(None, rows);
-            assert!(!debloater.on_blocked(row_time * rows as u32));
-            debloater.on_wait(WaitReason::Input, second * 1000);
+            assert!(!debloater.on_worked(second * 1_000_000 + row_us * rows as u64));
+            debloater.on_wait(WaitReason::Input);
         }
         assert!(
             batch_rows.contains(&debloater.source_batch_rows()),
             "{debloater:?}"
         );
-        assert!(debloater.on_blocked(Duration::from_millis(TARGET_MS)));
+        assert!(debloater.on_worked(99_000_000 + TARGET_MS * 1000));
     }
 }
 
@@ -302,8 +304,8 @@ fn the_only_busy_channel_gets_the_whole_limit() {
     let mut debloater = Debloater::new(settings(true), 10);
     for period in 0..100 {
         debloater.on_rows(Some(3), 1000);
-        debloater.on_wait(WaitReason::Sink, period * TARGET_MS);
-        debloater.on_step((period + 1) * TARGET_MS);
+        debloater.on_wait(WaitReason::Full);
+        debloater.on_step((period + 1) * TARGET_MS * 1000);
         assert!(debloater.update());
     }
     let rows: Vec<u32> = debloater

@@ -31,7 +31,7 @@ pub(super) use factory::join_fields;
 use super::conversions::RowConversion;
 use super::time::{times_ms, window_closes_ms};
 use super::unknown_retractions::UnknownRetractions;
-use super::{Collector, END_WATERMARK, NO_WATERMARK, Operator, OperatorError, batch_of};
+use super::{Collector, END_WATERMARK, NO_WATERMARK, Operator, OperatorError, RuntimeProperties, batch_of};
 use crate::keys::canonical::KeyBatch;
 use crate::keys::row::RowDecoder;
 use crate::operators::processing_time::ProcessingTime;
@@ -253,6 +253,18 @@ impl Join {
 }
 
 impl Operator for Join {
+    fn properties(&self) -> RuntimeProperties {
+        RuntimeProperties {
+            processing_time: match self.by_processing_time() {
+                true => ProcessingTime::OfAttempt(self.time_ms),
+                false => ProcessingTime::Unused,
+            },
+            reached_ms: None,
+            can_pause: false,
+            is_buffering: false,
+        }
+    }
+
     fn state(&mut self) -> Option<&mut dyn KeyedState> {
         Some(&mut self.table)
     }
@@ -275,13 +287,6 @@ impl Operator for Join {
             self.time_ms = self.time_ms.max(watermark_ms);
         }
         Ok(())
-    }
-
-    fn processing_time(&self) -> ProcessingTime {
-        match self.by_processing_time() {
-            true => ProcessingTime::OfAttempt(self.time_ms),
-            false => ProcessingTime::Unused,
-        }
     }
 
     fn on_clock(&mut self, now_ms: u64) -> Result<Option<Duration>, OperatorError> {

@@ -30,7 +30,7 @@ mod tests;
 use super::conversions::RowConversion;
 use super::registry::OperatorContext;
 use super::time::times_ms;
-use super::{Collector, END_WATERMARK, NO_WATERMARK, Operator, OperatorError};
+use super::{Collector, END_WATERMARK, NO_WATERMARK, Operator, OperatorError, RuntimeProperties};
 use crate::keys::canonical::KeyBatch;
 use crate::keys::order::OrderEncoder;
 use crate::keys::row::RowEncoder;
@@ -122,6 +122,18 @@ impl MatchRecognize {
 }
 
 impl Operator for MatchRecognize {
+    fn properties(&self) -> RuntimeProperties {
+        RuntimeProperties {
+            processing_time: match self.spec.time_column.is_none() {
+                true => ProcessingTime::OfAttempt(self.reached_ms),
+                false => ProcessingTime::Unused,
+            },
+            reached_ms: None,
+            can_pause: false,
+            is_buffering: false,
+        }
+    }
+
     fn state(&mut self) -> Option<&mut dyn KeyedState> {
         Some(&mut self.table)
     }
@@ -176,13 +188,6 @@ impl Operator for MatchRecognize {
             self.reached_ms = self.reached_ms.max(watermark_ms);
         }
         Ok(())
-    }
-
-    fn processing_time(&self) -> ProcessingTime {
-        match self.spec.time_column.is_none() {
-            true => ProcessingTime::OfAttempt(self.reached_ms),
-            false => ProcessingTime::Unused,
-        }
     }
 
     fn on_clock(&mut self, now_ms: u64) -> Result<Option<Duration>, OperatorError> {

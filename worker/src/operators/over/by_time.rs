@@ -18,7 +18,7 @@ use crate::operators::processing_time::ProcessingTime;
 use crate::operators::registry::OperatorContext;
 use crate::operators::time::{is_behind_emitted, times_ms};
 use crate::operators::unsent::UnsentRows;
-use crate::operators::{Collector, NO_WATERMARK, Operator, OperatorError, batch_of};
+use crate::operators::{Collector, NO_WATERMARK, Operator, OperatorError, RuntimeProperties, batch_of};
 use crate::state::bytes::{StateReader, StateWriter};
 use crate::state::table::{EntryIndex, StateTable, StateValue};
 use crate::state::values::changes::{ChangeWriter, Incremental};
@@ -302,6 +302,18 @@ impl OverAggregate {
 }
 
 impl Operator for OverAggregate {
+    fn properties(&self) -> RuntimeProperties {
+        RuntimeProperties {
+            processing_time: match self.time_column.is_none() {
+                true => ProcessingTime::OfAttempt(self.time_ms),
+                false => ProcessingTime::Unused,
+            },
+            reached_ms: None,
+            can_pause: false,
+            is_buffering: false,
+        }
+    }
+
     fn state(&mut self) -> Option<&mut dyn KeyedState> {
         Some(&mut self.table)
     }
@@ -324,13 +336,6 @@ impl Operator for OverAggregate {
             self.time_ms = self.time_ms.max(watermark_ms);
         }
         Ok(())
-    }
-
-    fn processing_time(&self) -> ProcessingTime {
-        match self.time_column.is_none() {
-            true => ProcessingTime::OfAttempt(self.time_ms),
-            false => ProcessingTime::Unused,
-        }
     }
 
     fn on_clock(&mut self, now_ms: u64) -> Result<Option<Duration>, OperatorError> {

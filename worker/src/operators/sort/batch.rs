@@ -20,7 +20,10 @@ use crate::keys::row::RowDecoder;
 use crate::operators::over::sorted::SortedOver;
 use crate::operators::registry::OperatorContext;
 use crate::operators::unknown_retractions::UnknownRetractions;
-use crate::operators::{Collector, END_WATERMARK, NO_WATERMARK, Operator, OperatorError, batch_of};
+use crate::operators::{
+    Collector, END_WATERMARK, NO_WATERMARK, Operator, OperatorError, ProcessingTime, RuntimeProperties,
+    batch_of,
+};
 use crate::state::spill::files::FileStoreFactory;
 use crate::state::{KeyedState, StateError};
 use arrow::array::{ArrayRef, Int64Array, new_null_array};
@@ -172,6 +175,15 @@ impl BatchSort {
 }
 
 impl Operator for BatchSort {
+    fn properties(&self) -> RuntimeProperties {
+        RuntimeProperties {
+            processing_time: ProcessingTime::Unused,
+            reached_ms: self.has_more().then_some(NO_WATERMARK),
+            can_pause: true,
+            is_buffering: false,
+        }
+    }
+
     fn state(&mut self) -> Option<&mut dyn KeyedState> {
         Some(&mut self.runs.table)
     }
@@ -223,14 +235,6 @@ impl Operator for BatchSort {
             });
         }
         Ok(())
-    }
-
-    fn can_pause(&self) -> bool {
-        true
-    }
-
-    fn time_reached(&self, input_ms: i64) -> i64 {
-        if self.has_more() { NO_WATERMARK } else { input_ms }
     }
 
     fn before_capture(&mut self) -> Result<Vec<u8>, StateError> {

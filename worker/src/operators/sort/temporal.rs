@@ -14,7 +14,9 @@ use crate::operators::conversions::RowConversion;
 use crate::operators::registry::OperatorContext;
 use crate::operators::time::{is_behind_emitted, times_ms};
 use crate::operators::unsent::UnsentRows;
-use crate::operators::{Collector, NO_WATERMARK, Operator, OperatorError, batch_of};
+use crate::operators::{
+    Collector, NO_WATERMARK, Operator, OperatorError, ProcessingTime, RuntimeProperties, batch_of,
+};
 use crate::state::bytes::{StateReader, StateWriter};
 use crate::state::table::{EntryIndex, StateTable, StateValue};
 use crate::state::values::queues::TimeOrderedRows;
@@ -107,6 +109,15 @@ impl TemporalSort {
 }
 
 impl Operator for TemporalSort {
+    fn properties(&self) -> RuntimeProperties {
+        RuntimeProperties {
+            processing_time: ProcessingTime::Unused,
+            reached_ms: None,
+            can_pause: false,
+            is_buffering: false,
+        }
+    }
+
     fn state(&mut self) -> Option<&mut dyn KeyedState> {
         Some(&mut self.table)
     }

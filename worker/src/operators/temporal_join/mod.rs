@@ -18,7 +18,7 @@ mod tests;
 
 use super::calc::condition;
 use super::time::{times_ms, to_millis};
-use super::{Collector, Operator, OperatorError, batch_of};
+use super::{Collector, Operator, OperatorError, OperatorPoll, ProcessingTime, RuntimeProperties, batch_of};
 use crate::keys::canonical::KeyBatch;
 use crate::keys::row::{RowDecoder, RowEncoder};
 use crate::state::KeyedState;
@@ -27,7 +27,6 @@ use arrow::array::{Array, BooleanArray, UInt32Array};
 use arrow::compute::{filter_record_batch, take};
 use arrow::datatypes::SchemaRef;
 use arrow::record_batch::RecordBatch;
-use holdfast_dataflow::connector::Readiness;
 use holdfast_dataflow::operator::TemporalJoinSpec;
 use holdfast_dataflow::rows::{RowBatch, RowKind};
 use holdfast_dataflow::warnings::Warnings;
@@ -187,6 +186,15 @@ impl TemporalJoin {
 }
 
 impl Operator for TemporalJoin {
+    fn properties(&self) -> RuntimeProperties {
+        RuntimeProperties {
+            processing_time: ProcessingTime::Unused,
+            reached_ms: None,
+            can_pause: false,
+            is_buffering: false,
+        }
+    }
+
     fn state(&mut self) -> Option<&mut dyn KeyedState> {
         Some(&mut self.table)
     }
@@ -213,13 +221,16 @@ impl Operator for TemporalJoin {
         Ok(())
     }
 
-    fn poll(&mut self, now_ms: u64) -> Result<Readiness, OperatorError> {
+    fn poll(&mut self, now_ms: u64) -> Result<OperatorPoll, OperatorError> {
         let waiting_ttl_ms = self.table.next_due_ms().and(self.spec.ttl_ms);
         let stall_ms_max = waiting_ttl_ms.map(|ttl_ms| ttl_ms.unsigned_abs() / 2);
-        let again = self
+        let timer = self
             .table
             .maintain(self.ttl_clock.advance(now_ms, stall_ms_max))?;
-        Ok(Readiness::Ready(again))
+        Ok(OperatorPoll {
+            timer,
+            ..OperatorPoll::default()
+        })
     }
 
     fn has_more(&self) -> bool {

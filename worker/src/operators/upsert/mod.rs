@@ -17,7 +17,9 @@ use recall::Recall;
 
 use super::backfill::{Backfill, BackfillPass};
 use super::conversions::RowConversion;
-use super::{Collector, LaterState, Operator, OperatorError, batch_of};
+use super::{
+    Collector, LaterState, Operator, OperatorError, ProcessingTime, RuntimeProperties, TaskNotice, batch_of,
+};
 use crate::keys::canonical::KeyBatch;
 use crate::keys::row::RowDecoder;
 use crate::state::table::{EntryIndex, StateTable};
@@ -25,7 +27,6 @@ use crate::state::{KeyedState, StateBackend, StateError};
 use arrow::datatypes::SchemaRef;
 use arrow::record_batch::RecordBatch;
 use arrow::util::display::array_value_to_string;
-use holdfast_dataflow::resnapshot::SnapshotMarker;
 use holdfast_dataflow::rows::{RowBatch, RowKind};
 use std::collections::BTreeMap;
 use sweep::MarkerPass;
@@ -110,6 +111,15 @@ impl<R> ByKey<R> {
 }
 
 impl<R: UpsertRule> Operator for ByKey<R> {
+    fn properties(&self) -> RuntimeProperties {
+        RuntimeProperties {
+            processing_time: ProcessingTime::Unused,
+            reached_ms: None,
+            can_pause: false,
+            is_buffering: false,
+        }
+    }
+
     fn state(&mut self) -> Option<&mut dyn KeyedState> {
         Some(&mut self.state.table)
     }
@@ -177,8 +187,10 @@ impl<R: UpsertRule> Operator for ByKey<R> {
         out.emit(self.take_collected()?)
     }
 
-    fn on_marker(&mut self, marker: SnapshotMarker) -> Result<(), OperatorError> {
-        self.pass = Some(MarkerPass::new(marker, &mut self.state)?);
+    fn on_notice(&mut self, notice: TaskNotice<'_>) -> Result<(), OperatorError> {
+        if let TaskNotice::Marker(marker) = notice {
+            self.pass = Some(MarkerPass::new(marker, &mut self.state)?);
+        }
         Ok(())
     }
 

@@ -9,7 +9,6 @@
 //! ```
 
 use super::mixed::MixedAggregates;
-use super::ready;
 use super::requests::{GroupPlace, UserCalls};
 use crate::keys::canonical::KeyBatch;
 use crate::keys::row::{RowDecoder, RowEncoder};
@@ -17,7 +16,10 @@ use crate::operators::conversions::RowConversion;
 use crate::operators::registry::OperatorContext;
 use crate::operators::time::{is_behind_emitted, times_ms};
 use crate::operators::unsent::UnsentRows;
-use crate::operators::{Collector, NO_WATERMARK, Operator, OperatorError, batch_of};
+use crate::operators::{
+    Collector, NO_WATERMARK, Operator, OperatorError, OperatorPoll, ProcessingTime, RuntimeProperties,
+    batch_of, maintain,
+};
 use crate::state::bytes::{StateReader, StateWriter};
 use crate::state::table::{EntryIndex, StateTable, StateValue};
 use crate::state::values::changes::{ChangeWriter, Incremental};
@@ -25,7 +27,6 @@ use crate::state::values::queues::TimeOrderedRows;
 use crate::state::{KeyedState, StateError};
 use arrow::datatypes::SchemaRef;
 use arrow::record_batch::RecordBatch;
-use holdfast_dataflow::connector::Readiness;
 use holdfast_dataflow::operator::{FrameUnit, OverAggregateSpec};
 use holdfast_dataflow::rows::RowBatch;
 use holdfast_dataflow::udf::AggregateAction;
@@ -192,6 +193,15 @@ impl UserOverAggregate {
 }
 
 impl Operator for UserOverAggregate {
+    fn properties(&self) -> RuntimeProperties {
+        RuntimeProperties {
+            processing_time: ProcessingTime::Unused,
+            reached_ms: None,
+            can_pause: false,
+            is_buffering: false,
+        }
+    }
+
     fn state(&mut self) -> Option<&mut dyn KeyedState> {
         Some(&mut self.table)
     }
@@ -214,20 +224,15 @@ impl Operator for UserOverAggregate {
         Ok(())
     }
 
-    fn poll(&mut self, now_ms: u64) -> Result<Readiness, OperatorError> {
-        self.calls.poll()?;
-        match self.calls.is_waiting() {
-            true => Ok(Readiness::Full),
-            false => ready(self, now_ms),
+    fn poll(&mut self, now_ms: u64) -> Result<OperatorPoll, OperatorError> {
+        match self.calls.poll()? {
+            None => maintain(self, now_ms),
+            wait => Ok(OperatorPoll::waiting(wait)),
         }
     }
 
     fn poll_close(&mut self) -> Result<bool, OperatorError> {
         self.calls.poll_close()
-    }
-
-    fn waits_for_each_row(&self) -> bool {
-        true
     }
 
     fn has_more(&self) -> bool {

@@ -2,7 +2,6 @@
 //! has emitted, so a retraction cancels them even if the function would now return another value.
 
 use super::mixed::{MixedAggregates, MixedInput, MixedResults};
-use super::ready;
 use super::requests::{GroupPlace, RESULT_BYTES_MAX, UserCalls};
 use crate::aggregates::AggregateCall;
 use crate::keys::canonical::KeyBatch;
@@ -10,7 +9,10 @@ use crate::keys::row::{RowDecoder, RowEncoder};
 use crate::operators::registry::OperatorContext;
 use crate::operators::unknown_retractions::UnknownRetractions;
 use crate::operators::unsent::UnsentRows;
-use crate::operators::{Collector, END_WATERMARK, Operator, OperatorError, batch_of};
+use crate::operators::{
+    Collector, END_WATERMARK, Operator, OperatorError, OperatorPoll, ProcessingTime, RuntimeProperties,
+    TaskNotice, batch_of, maintain,
+};
 use crate::state::bytes::{StateReader, StateWriter};
 use crate::state::table::{EntryIndex, SmallBytes, StateTable, StateValue};
 use crate::state::values::changes::{ChangeWriter, Incremental};
@@ -19,7 +21,6 @@ use arrow::array::{ArrayRef, UInt32Array};
 use arrow::compute::{concat_batches, take_arrays};
 use arrow::datatypes::SchemaRef;
 use arrow::record_batch::RecordBatch;
-use holdfast_dataflow::connector::Readiness;
 use holdfast_dataflow::operator::GroupAggregateSpec;
 use holdfast_dataflow::retractions::RetractionRule;
 use holdfast_dataflow::rows::{RowBatch, RowKind};
@@ -309,6 +310,15 @@ impl UserGroupAggregate {
 }
 
 impl Operator for UserGroupAggregate {
+    fn properties(&self) -> RuntimeProperties {
+        RuntimeProperties {
+            processing_time: ProcessingTime::Unused,
+            reached_ms: None,
+            can_pause: false,
+            is_buffering: !self.held.batches.is_empty(),
+        }
+    }
+
     fn state(&mut self) -> Option<&mut dyn KeyedState> {
         Some(&mut self.table)
     }
@@ -339,11 +349,10 @@ impl Operator for UserGroupAggregate {
         Ok(())
     }
 
-    fn poll(&mut self, now_ms: u64) -> Result<Readiness, OperatorError> {
-        self.calls.poll()?;
-        match self.calls.is_waiting() {
-            true => Ok(Readiness::Full),
-            false => ready(self, now_ms),
+    fn poll(&mut self, now_ms: u64) -> Result<OperatorPoll, OperatorError> {
+        match self.calls.poll()? {
+            None => maintain(self, now_ms),
+            wait => Ok(OperatorPoll::waiting(wait)),
         }
     }
 
@@ -351,13 +360,9 @@ impl Operator for UserGroupAggregate {
         self.calls.poll_close()
     }
 
-    fn waits_for_each_row(&self) -> bool {
-        true
-    }
-
     fn on_clock(&mut self, now_ms: u64) -> Result<Option<Duration>, OperatorError> {
         self.now_ms = now_ms;
-        let mini_batch = self.spec.mini_batch.filter(|_| self.is_buffering());
+        let mini_batch = self.spec.mini_batch.filter(|_| !self.held.batches.is_empty());
         let left_ms = mini_batch.map(|batch| {
             batch
                 .latency_ms
@@ -381,7 +386,7 @@ impl Operator for UserGroupAggregate {
         if !self.unsent.is_empty() {
             return self.unsent.emit(out);
         }
-        if self.is_buffering() {
+        if !self.held.batches.is_empty() {
             self.step = Some(self.begin_step()?);
         } else if std::mem::take(&mut self.is_last_row_due) {
             self.step = Some(self.begin_last_step()?);
@@ -389,16 +394,15 @@ impl Operator for UserGroupAggregate {
         Ok(())
     }
 
-    fn limit_mini_batches(&mut self, rows_max: usize) {
-        self.held_rows_max = rows_max;
-    }
-
-    fn is_buffering(&self) -> bool {
-        !self.held.batches.is_empty()
+    fn on_notice(&mut self, notice: TaskNotice<'_>) -> Result<(), OperatorError> {
+        if let TaskNotice::MiniBatchLimit(rows_max) = notice {
+            self.held_rows_max = rows_max;
+        }
+        Ok(())
     }
 
     fn flush(&mut self) {
-        self.held.is_due = self.is_buffering();
+        self.held.is_due = !self.held.batches.is_empty();
     }
 }
 

@@ -30,15 +30,3 @@ mod tests;
 mod windows;
 
 pub(super) use lists::over_lists;
-
-use super::{Operator, OperatorError};
-use holdfast_dataflow::connector::Readiness;
-
-/// [`Operator::poll`] of an operator that awaits no reply.
-fn ready(operator: &mut dyn Operator, now_ms: u64) -> Result<Readiness, OperatorError> {
-    let upkeep = operator
-        .state()
-        .map_or(Ok(None), |state| state.maintain(now_ms))?;
-    let timer = operator.on_clock(now_ms)?;
-    Ok(Readiness::Ready(upkeep.into_iter().chain(timer).min()))
-}

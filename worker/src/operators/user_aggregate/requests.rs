@@ -1,5 +1,6 @@
 //! Builds the requests of one step to an operator's user-defined aggregate functions, and collects their replies.
 
+use crate::flow::debloat::WaitReason;
 use crate::operators::OperatorError;
 use crate::operators::registry::OperatorContext;
 use crate::state::StateError;
@@ -331,8 +332,9 @@ impl UserCalls {
         calls.try_fold(true, |is_done, call| Ok(is_done && call.channel.poll_close()?))
     }
 
-    /// Collects the replies that have arrived. It also notices a runner that fails between two steps.
-    pub fn poll(&mut self) -> Result<(), OperatorError> {
+    /// Collects the replies that have arrived, and returns the wait for the others. It also notices a runner that fails between
+    /// two steps.
+    pub fn poll(&mut self) -> Result<Option<WaitReason>, OperatorError> {
         for call in &mut self.calls {
             while let Some(reply) = call.channel.poll()? {
                 if let Some(failure) = reply.failures.first() {
@@ -347,7 +349,8 @@ impl UserCalls {
                 call.replies.push(reply.batch);
             }
         }
-        Ok(())
+        let rows = self.row_count();
+        Ok(self.is_waiting().then_some(WaitReason::Call { rows }))
     }
 
     /// Whether a reply is missing.

@@ -14,16 +14,16 @@
 //! ```
 
 use super::mixed::{MixedAggregates, MixedInput, MixedResults};
-use super::ready;
 use super::requests::{GroupPlace, RESULT_BYTES_MAX, UserCalls};
 use crate::aggregates::AggregateCall;
 use crate::keys::canonical::{KeyBatch, KeyDecoder};
-use crate::operators::processing_time::ProcessingTime;
 use crate::operators::registry::OperatorContext;
 use crate::operators::time::from_millis;
 use crate::operators::unknown_retractions::UnknownRetractions;
 use crate::operators::window::{WindowBounds, WindowClock, clock_times};
-use crate::operators::{Collector, Operator, OperatorError, batch_of};
+use crate::operators::{
+    Collector, Operator, OperatorError, OperatorPoll, RuntimeProperties, batch_of, maintain,
+};
 use crate::state::bytes::{StateReader, StateWriter};
 use crate::state::table::{SmallBytes, StateTable, StateValue};
 use crate::state::{KeyedState, StateError};
@@ -31,7 +31,6 @@ use arrow::array::ArrayRef;
 use arrow::datatypes::SchemaRef;
 use arrow::record_batch::RecordBatch;
 use holdfast_common::limits::BATCH_ROWS;
-use holdfast_dataflow::connector::Readiness;
 use holdfast_dataflow::operator::{WindowAggregateSpec, WindowOutput};
 use holdfast_dataflow::rows::RowBatch;
 use holdfast_dataflow::udf::AggregateAction;
@@ -271,6 +270,15 @@ impl UserWindowAggregate {
 }
 
 impl Operator for UserWindowAggregate {
+    fn properties(&self) -> RuntimeProperties {
+        RuntimeProperties {
+            processing_time: self.time.processing_time(),
+            reached_ms: Some(self.time.watermark_ms),
+            can_pause: false,
+            is_buffering: false,
+        }
+    }
+
     fn state(&mut self) -> Option<&mut dyn KeyedState> {
         Some(&mut self.table)
     }
@@ -290,24 +298,15 @@ impl Operator for UserWindowAggregate {
         Ok(())
     }
 
-    fn poll(&mut self, now_ms: u64) -> Result<Readiness, OperatorError> {
-        self.calls.poll()?;
-        match self.calls.is_waiting() {
-            true => Ok(Readiness::Full),
-            false => ready(self, now_ms),
+    fn poll(&mut self, now_ms: u64) -> Result<OperatorPoll, OperatorError> {
+        match self.calls.poll()? {
+            None => maintain(self, now_ms),
+            wait => Ok(OperatorPoll::waiting(wait)),
         }
     }
 
     fn poll_close(&mut self) -> Result<bool, OperatorError> {
         self.calls.poll_close()
-    }
-
-    fn waits_for_each_row(&self) -> bool {
-        true
-    }
-
-    fn processing_time(&self) -> ProcessingTime {
-        self.time.processing_time()
     }
 
     fn on_clock(&mut self, now_ms: u64) -> Result<Option<Duration>, OperatorError> {
@@ -340,10 +339,6 @@ impl Operator for UserWindowAggregate {
             self.step = Some(self.fire()?);
         }
         Ok(())
-    }
-
-    fn time_reached(&self, _input_ms: i64) -> i64 {
-        self.time.watermark_ms
     }
 
     fn before_capture(&mut self) -> Result<Vec<u8>, StateError> {

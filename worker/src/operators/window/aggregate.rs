@@ -21,9 +21,8 @@ use super::panes::{GatherStep, Gathering, Panes};
 use crate::aggregates::{AggregateCall, merge_into_columns};
 use crate::flow::partials::PartialColumn;
 use crate::keys::canonical::{KeyBatch, KeyDecoder};
-use crate::operators::processing_time::ProcessingTime;
 use crate::operators::time::from_millis;
-use crate::operators::{Collector, Operator, OperatorError, batch_of};
+use crate::operators::{Collector, Operator, OperatorError, RuntimeProperties, batch_of};
 use crate::state::bytes::StateReader;
 use crate::state::{KeyedState, RestoredState, StateBackend, StateError};
 use arrow::array::ArrayRef;
@@ -349,6 +348,17 @@ impl WindowAggregate {
 }
 
 impl Operator for WindowAggregate {
+    fn properties(&self) -> RuntimeProperties {
+        let between_ms = self.between_windows_ms();
+        let is_in_window = self.gathering.is_some() || self.held.is_some() || self.panes.is_flushing();
+        RuntimeProperties {
+            processing_time: self.time.processing_time(),
+            reached_ms: between_ms.or(Some(self.time.watermark_ms)),
+            can_pause: between_ms.is_some() && !is_in_window,
+            is_buffering: false,
+        }
+    }
+
     fn state(&mut self) -> Option<&mut dyn KeyedState> {
         Some(&mut self.panes)
     }
@@ -367,10 +377,6 @@ impl Operator for WindowAggregate {
             self.search_due();
         }
         Ok(())
-    }
-
-    fn processing_time(&self) -> ProcessingTime {
-        self.time.processing_time()
     }
 
     fn on_clock(&mut self, now_ms: u64) -> Result<Option<Duration>, OperatorError> {
@@ -422,17 +428,8 @@ impl Operator for WindowAggregate {
         }
     }
 
-    fn can_pause(&self) -> bool {
-        let is_between = self.gathering.is_none() && self.held.is_none() && !self.panes.is_flushing();
-        is_between && self.between_windows_ms().is_some()
-    }
-
-    fn time_reached(&self, _input_ms: i64) -> i64 {
-        self.between_windows_ms().unwrap_or(self.time.watermark_ms)
-    }
-
     fn before_capture(&mut self) -> Result<Vec<u8>, StateError> {
-        debug_assert!(!self.has_more() || self.can_pause());
+        debug_assert!(!self.has_more() || self.properties().can_pause);
         Ok(self.time.ahead.encode())
     }
 

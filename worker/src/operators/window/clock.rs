@@ -61,7 +61,7 @@ impl WindowClock {
         self.advance(passed_ms)
     }
 
-    /// See [`crate::operators::Operator::processing_time`].
+    /// See [`crate::operators::RuntimeProperties::processing_time`].
     pub fn processing_time(&self) -> ProcessingTime {
         self.clock_ms
             .map_or(ProcessingTime::Unused, ProcessingTime::Stored)

@@ -26,10 +26,9 @@ use crate::aggregates::{
 use crate::keys::canonical::{KeyBatch, KeyDecoder};
 use crate::keys::row::{RowDecoder, RowEncoder};
 use crate::operators::conversions::{AggregateConversions, RowConversion};
-use crate::operators::processing_time::ProcessingTime;
 use crate::operators::time::from_millis;
 use crate::operators::unknown_retractions::UnknownRetractions;
-use crate::operators::{Collector, Operator, OperatorError, batch_of};
+use crate::operators::{Collector, Operator, OperatorError, RuntimeProperties, batch_of};
 use crate::state::bytes::{StateReader, StateWriter};
 use crate::state::table::{EntryIndex, SmallBytes, StateTable};
 use crate::state::{KeyedState, StateBackend, StateError};
@@ -376,6 +375,15 @@ impl KeyedWindows {
 }
 
 impl Operator for KeyedWindows {
+    fn properties(&self) -> RuntimeProperties {
+        RuntimeProperties {
+            processing_time: self.time.processing_time(),
+            reached_ms: Some(self.time.watermark_ms),
+            can_pause: false,
+            is_buffering: false,
+        }
+    }
+
     fn state(&mut self) -> Option<&mut dyn KeyedState> {
         Some(&mut self.table)
     }
@@ -425,10 +433,6 @@ impl Operator for KeyedWindows {
         Ok(())
     }
 
-    fn processing_time(&self) -> ProcessingTime {
-        self.time.processing_time()
-    }
-
     fn on_clock(&mut self, now_ms: u64) -> Result<Option<Duration>, OperatorError> {
         self.time.on_clock(now_ms);
         Ok(self.time.wait(|| self.table.next_due_ms()))
@@ -451,10 +455,6 @@ impl Operator for KeyedWindows {
         let batch = self.next_rows(&mut decoder);
         self.row_decoder = Some(decoder);
         out.emit(batch?.into())
-    }
-
-    fn time_reached(&self, _input_ms: i64) -> i64 {
-        self.time.watermark_ms
     }
 
     fn before_capture(&mut self) -> Result<Vec<u8>, StateError> {

@@ -255,7 +255,7 @@ fn json_lines_and_damaged_records() {
         harness.sink.commit(CheckpointId(1), &committables),
         Err(ref e) if e.kind == ConnectorErrorKind::Conflict
     ));
-    assert_eq!(harness.sink.location(), Some(harness.path.clone()));
+    assert_eq!(harness.sink.properties().location, Some(harness.path.clone()));
 }
 
 /// A sink on `harness`'s directory that makes directories durable in its own way.

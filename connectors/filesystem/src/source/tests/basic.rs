@@ -28,7 +28,7 @@ fn a_directory_is_read_by_name_and_hidden_files_are_not() {
     write_gz(&dir.path().join("sub/c.csv.gz"), "5,x\n6,y\n");
     let harness = SourceHarness::new();
     let source = source(dir.path(), &[]);
-    assert!(source.bounded());
+    assert!(source.properties().is_bounded);
     let mut reader = harness.open(&source, (0, 1), &[]).unwrap();
     let (ids, events) = drain(&mut *reader, 1).unwrap();
     assert_eq!(ids, [1, 2, 3, 4, 5, 6]);
@@ -174,7 +174,7 @@ fn a_watched_directory_takes_new_and_growing_files() {
     append(&a, "1,x\n2,"); // A line that is still being written.
     let harness = SourceHarness::new();
     let source = source(dir.path(), &[("source.monitor-interval", "1 s")]);
-    assert!(!source.bounded());
+    assert!(!source.properties().is_bounded);
     let mut reader = harness.open(&source, (0, 1), &[]).unwrap();
     let mut step = || {
         let result = drain(&mut *reader, 10).unwrap();

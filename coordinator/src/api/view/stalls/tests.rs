@@ -6,10 +6,11 @@ use crate::live::LiveTask;
 use holdfast_common::config::Configuration;
 use holdfast_common::{AttemptId, CheckpointId, JobId};
 use holdfast_dataflow::connector::{
-    Changelog, Committable, ConnectorError, ConnectorRegistry, Sink, SinkContext, SinkWriter, Source,
-    SourceContext, SourceReader, SplitState,
+    Changelog, Committable, ConnectorError, ConnectorRegistry, Sink, SinkContext, SinkPace, SinkProperties,
+    SinkWriter, Source, SourceContext, SourceProperties, SourceReader, SplitState,
 };
 use holdfast_dataflow::descriptor::{ConnectorDescriptor, SplitKind};
+use holdfast_dataflow::resnapshot::SnapshotSupport;
 use holdfast_proto::control::TaskReport;
 use holdfast_rest::model::EventTimeStall;
 use std::sync::Arc;
@@ -47,8 +48,17 @@ impl ConnectorRegistry for AnyTable {
 }
 
 impl Source for AnyTable {
-    fn bounded(&self) -> bool {
-        false
+    fn properties(&self) -> SourceProperties {
+        SourceProperties {
+            is_bounded: false,
+            changelog: Changelog::Append,
+            snapshots: SnapshotSupport::None,
+            idle_timeout: None,
+            watermark_interval: None,
+            commits_offsets: false,
+            leftover: None,
+            has_lookup: Ok(false),
+        }
     }
 
     fn reader(&self, _: SourceContext, _: Vec<SplitState>) -> Result<Box<dyn SourceReader>, ConnectorError> {
@@ -57,16 +67,23 @@ impl Source for AnyTable {
 }
 
 impl Sink for AnyTable {
-    fn changelog(&self) -> Changelog {
-        Changelog::Retract
+    fn properties(&self) -> SinkProperties {
+        SinkProperties {
+            changelog: Changelog::Retract,
+            own_key: None,
+            commits: false,
+            has_commit_deadline: false,
+            stages_output: false,
+            retracts_output: false,
+            rejects_rows: false,
+            pace: SinkPace::Writes,
+            shared_directory: None,
+            location: None,
+        }
     }
 
     fn writer(&self, _: SinkContext) -> Result<Box<dyn SinkWriter>, ConnectorError> {
         unreachable!("the job is only planned")
-    }
-
-    fn commits(&self) -> bool {
-        false
     }
 
     fn commit(&self, _: CheckpointId, _: &[Committable]) -> Result<(), ConnectorError> {

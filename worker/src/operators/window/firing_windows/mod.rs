@@ -27,9 +27,8 @@ use super::clock::WindowClock;
 use crate::aggregates::{AggregateArgument, AggregateCall, Direction, RetractableAccumulator, can_retract};
 use crate::keys::canonical::{KeyBatch, KeyDecoder};
 use crate::keys::row::RowDecoder;
-use crate::operators::processing_time::ProcessingTime;
 use crate::operators::unknown_retractions::UnknownRetractions;
-use crate::operators::{Collector, Operator, OperatorError};
+use crate::operators::{Collector, Operator, OperatorError, RuntimeProperties};
 use crate::state::table::scan::TableScan;
 use crate::state::table::{EntryIndex, SmallBytes, StateTable};
 use crate::state::{KeyedState, StateError};
@@ -284,6 +283,15 @@ impl FiringWindows {
 }
 
 impl Operator for FiringWindows {
+    fn properties(&self) -> RuntimeProperties {
+        RuntimeProperties {
+            processing_time: self.time.processing_time(),
+            reached_ms: Some(self.time.watermark_ms),
+            can_pause: false,
+            is_buffering: false,
+        }
+    }
+
     fn state(&mut self) -> Option<&mut dyn KeyedState> {
         Some(&mut self.table)
     }
@@ -301,10 +309,6 @@ impl Operator for FiringWindows {
     fn on_watermark(&mut self, watermark_ms: i64) -> Result<(), OperatorError> {
         self.time.on_watermark(watermark_ms);
         Ok(())
-    }
-
-    fn processing_time(&self) -> ProcessingTime {
-        self.time.processing_time()
     }
 
     fn on_clock(&mut self, now_ms: u64) -> Result<Option<Duration>, OperatorError> {
@@ -348,10 +352,6 @@ impl Operator for FiringWindows {
         }
         self.table.end_batch()?;
         changes.map_or(Ok(()), |changes| out.emit(changes))
-    }
-
-    fn time_reached(&self, _input_ms: i64) -> i64 {
-        self.time.watermark_ms
     }
 
     fn before_capture(&mut self) -> Result<Vec<u8>, StateError> {

@@ -16,15 +16,33 @@ const PROBES_KEPT: usize = 5;
 /// A slow write shrinks the limit as if it had been up to this many times larger: a small one may have met a busy moment.
 const SMALL_WRITE_SCALE: usize = 16;
 
+/// The times of the last probes.
+#[derive(Debug, Clone, Default)]
+pub struct LatencyProbes {
+    times: [Duration; PROBES_KEPT],
+    count: usize,
+}
+
+impl LatencyProbes {
+    /// Adds the time of a probe, and returns the latency.
+    pub fn add(&mut self, took: Duration) -> Duration {
+        self.times[self.count % PROBES_KEPT] = took;
+        self.count += 1;
+        let (mut sorted, kept) = (self.times, self.count.min(PROBES_KEPT));
+        sorted[..kept].sort_unstable();
+        sorted[(kept - 1) / 2]
+    }
+}
+
 /// An adaptive limit for a sink's buffer.
 #[derive(Debug, Clone)]
 pub struct BufferLimit {
     target: Duration,
     bounds: RangeInclusive<usize>,
     limit: usize,
-    /// Oldest first.
-    probes: Vec<Duration>,
+    probes: LatencyProbes,
     latency: Duration,
+    shortest_write: Duration,
     slow_writes_until_probe: u32,
 }
 
@@ -35,8 +53,9 @@ impl BufferLimit {
             target,
             limit: start.max(*bounds.start()).min(*bounds.end()),
             bounds,
-            probes: Vec::new(),
+            probes: LatencyProbes::default(),
             latency: Duration::ZERO,
+            shortest_write: Duration::MAX,
             slow_writes_until_probe: 1,
         }
     }
@@ -44,11 +63,6 @@ impl BufferLimit {
     /// The amount at which the buffer is full.
     pub fn get(&self) -> usize {
         self.limit
-    }
-
-    /// Aims at another duration, for a sink that accounts for its latency without probes.
-    pub fn set_target(&mut self, target: Duration) {
-        self.target = target;
     }
 
     /// The server has taken `amount` in the time `took`.
@@ -68,6 +82,14 @@ impl BufferLimit {
         self.limit = limit.max(*self.bounds.start()).min(*self.bounds.end());
     }
 
+    /// As [`Self::on_write`], for a sink that cannot make probes. Its shortest write also had rows, so half of that write counts
+    /// as the latency.
+    pub fn on_unprobed_write(&mut self, amount: usize, took: Duration) {
+        self.shortest_write = self.shortest_write.min(took);
+        self.latency = self.shortest_write / 2;
+        self.on_write(amount, took);
+    }
+
     /// Whether the next write should be a probe. A server that keeps well within the target gets none.
     pub fn wants_probe(&self) -> bool {
         self.slow_writes_until_probe == 0
@@ -75,16 +97,10 @@ impl BufferLimit {
 
     /// A probe has taken this long.
     pub fn on_probe(&mut self, took: Duration) {
-        if self.probes.len() == PROBES_KEPT {
-            self.probes.remove(0);
-        }
-        self.probes.push(took);
-        let mut sorted = self.probes.clone();
-        sorted.sort_unstable();
         // A probe that is far from the latency is soon followed by another.
         let is_as_expected = took.abs_diff(self.latency) * LATENCIES_PER_WRITE <= self.target + self.latency;
         self.slow_writes_until_probe = if is_as_expected { WRITES_PER_PROBE } else { 1 };
-        self.latency = sorted[(sorted.len() - 1) / 2];
+        self.latency = self.probes.add(took);
     }
 }
 
