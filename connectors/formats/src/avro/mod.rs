@@ -36,7 +36,7 @@ pub(crate) const MESSAGE_OPTIONS: OptionTable = option_table! { "avro-messages":
 
 pub(crate) const CONFLUENT_OPTIONS: OptionTable = option_table! { "avro-confluent":
     Used ["url", "schema-registry.url"] = "Required",
-        "The registry's `http` or `https` URL. Several comma-separated URLs are tried in order.";
+        "The registry's `http` or `https` URL. Several comma-separated URLs are tried in order, also if one is missing a schema.";
     Used ["subject", "schema-registry.subject"] = "`TOPIC-value` or `TOPIC-key`",
         "The subject under which a sink registers its schema at startup";
     Used ["schema", "schema-registry.schema"] = "[Derived from the table](#avro-in-kafka-records)",
