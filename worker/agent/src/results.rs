@@ -34,7 +34,7 @@ const RETRY_PAUSE: Duration = Duration::from_millis(100);
 /// How long a checkpoint waits for a slow client before it is declined. At the deadline itself the task would fail.
 const CHECKPOINT_WAIT: Duration = Duration::from_secs(super::checkpoints::PREPARE_DEADLINE.as_secs() / 2);
 /// The first page of all subtasks together, and their smallest.
-const PAGE_ROWS_MIN: usize = 128;
+const PAGE_ROWS_MIN: usize = 32;
 /// One page is with the client while the next one fills.
 const PAGES_HELD: usize = 2;
 

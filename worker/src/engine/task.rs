@@ -326,7 +326,7 @@ impl StreamTask {
             false => OperatorPoll::waiting(Some(WaitReason::Receiver(self.output.backpressure()))),
         };
         match wait {
-            Some(WaitReason::Throttled(_)) if self.flushing.is_some() || self.due_trigger().is_some() => {}
+            Some(WaitReason::Throttled(_)) if self.awaits_barrier() => {}
             Some(reason) => {
                 return Ok(Some(TaskWait {
                     reason,
@@ -355,12 +355,21 @@ impl StreamTask {
 
     /// Fits the task's buffers to its backpressure, before it takes input. `Some` if it has to pause first.
     fn debloat(&mut self, held_rows: usize, now_ms: u64) -> Result<Option<Duration>, OperatorError> {
-        if self.debloater.as_mut().is_some_and(Debloater::update) {
+        let Some(debloater) = &mut self.debloater else {
+            return Ok(None);
+        };
+        let has_new_limit = debloater.update(held_rows);
+        let pause = debloater.pause_left_ms(now_ms).map(Duration::from_millis);
+        // The grants report a pause to the senders, as backpressure.
+        if has_new_limit || pause.is_some() {
             self.apply_limit()?;
         }
-        let pause_ms =
-            (self.debloater.as_mut()).and_then(|debloater| debloater.pause_left_ms(held_rows, now_ms));
-        Ok(pause_ms.map(Duration::from_millis))
+        Ok(pause.filter(|_| !self.awaits_barrier()))
+    }
+
+    /// Whether a checkpoint has begun whose barrier has not passed. Holding back the rows before it would only delay it.
+    fn awaits_barrier(&mut self) -> bool {
+        self.flushing.is_some() || self.due_trigger().is_some()
     }
 
     fn apply_limit(&mut self) -> Result<(), OperatorError> {

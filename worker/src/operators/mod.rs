@@ -168,7 +168,8 @@ pub struct OperatorPoll {
     pub wait: Option<WaitReason>,
     /// The operator must be polled again after this time at the latest.
     pub timer: Option<Duration>,
-    /// The rows that wait for later input, as in an upsert buffer. The task slows down while they grow.
+    /// The rows that wait for later input, as in an upsert buffer, unless the operator limits them itself. The task slows down
+    /// while they grow.
     pub held_rows: usize,
 }
 

@@ -332,10 +332,13 @@ impl Operator for SinkOperator {
             holding.now_ms = now_ms;
             holding.is_writer_full = is_full;
         }
+        let buffered_rows = self.upserts.as_ref().map_or(0, UpsertBuffer::held_rows);
+        let has_budget = self.holding.as_ref().is_some_and(|holding| holding.holds);
         let wait = match &mut self.holding {
-            Some(holding) if holding.holds && !holding.is_flushing && !holding.is_due() => {
-                holding.changes.pause(now_ms).map(WaitReason::Throttled)
-            }
+            Some(holding) if holding.holds && !holding.is_flushing && !holding.is_due() => holding
+                .changes
+                .pause(buffered_rows, now_ms)
+                .map(WaitReason::Throttled),
             _ if is_full => Some(WaitReason::Full),
             Some(holding) if holding.is_due() => None,
             _ => (self.throttle.as_ref())
@@ -345,7 +348,7 @@ impl Operator for SinkOperator {
         Ok(OperatorPoll {
             wait,
             timer: writer_due.into_iter().chain(buffer_due).min(),
-            held_rows: self.upserts.as_ref().map_or(0, UpsertBuffer::held_rows),
+            held_rows: if has_budget { 0 } else { buffered_rows },
         })
     }
 

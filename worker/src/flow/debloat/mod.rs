@@ -35,7 +35,7 @@ const MINI_BATCH_ROWS_AT_START: usize = 256;
 /// Limits' worth of rows that an upsert buffer holds before the task slows down.
 const HELD_LIMITS: usize = 2;
 /// It always holds this many, so that a few deletions after a quiet time are not delayed.
-const HELD_ROWS_MIN: usize = 256;
+const HELD_ROWS_MIN: usize = 64;
 /// Latencies that are added to the target time for each channel. A channel holds two batches, so a batch may take twice the
 /// latency.
 const LATENCIES_PER_CHANNEL: f64 = 4.0;
@@ -94,6 +94,10 @@ pub struct Debloater {
     limit: usize,
     /// All rows that the task has taken.
     rows_taken: usize,
+    /// Those of them that may still be in an upsert buffer. Their cost is unknown, so no period counts them yet.
+    unfinished_rows: f64,
+    /// The rows in that buffer at the last update. Operators before the buffer can multiply a row.
+    held_rows: usize,
     /// The periods that have ended, the older the less.
     past: ThroughputSample,
     period: ThroughputSample,
@@ -127,6 +131,8 @@ impl Debloater {
                 ROWS_MAX
             },
             rows_taken: 0,
+            unfinished_rows: 0.0,
+            held_rows: 0,
             past: ThroughputSample::default(),
             period: ThroughputSample::default(),
             channel_rows: vec![0.0; channels],
@@ -149,7 +155,7 @@ impl Debloater {
         self.call_latency.on_batch();
         self.work_latency.on_batch();
         self.rows_taken = self.rows_taken.saturating_add(rows);
-        self.period.rows += rows as f64;
+        self.unfinished_rows += rows as f64;
         if let Some(channel_rows) = channel.and_then(|channel| self.channel_rows.get_mut(channel)) {
             *channel_rows += rows as f64;
         }
@@ -205,8 +211,13 @@ impl Debloater {
     }
 
     /// Sets a new limit if a period has ended, and returns whether it has. The task calls it when it could take input, so that
-    /// the waits that earlier rows have caused are known.
-    pub fn update(&mut self) -> bool {
+    /// the waits that earlier rows have caused are known. Its upsert buffer holds `held_rows`.
+    pub fn update(&mut self, held_rows: usize) -> bool {
+        let held_before = std::mem::replace(&mut self.held_rows, held_rows).max(1);
+        let finished_rows =
+            self.unfinished_rows * held_before.saturating_sub(held_rows) as f64 / held_before as f64;
+        self.unfinished_rows -= finished_rows;
+        self.period.rows += finished_rows;
         let limit = self.limit as f64;
         let factor = f64::from(self.target_factor().get());
         let periods = (self.period.rows / limit).max(self.period.time() / factor);
@@ -244,13 +255,14 @@ impl Debloater {
         own.max(self.receiver_factor)
     }
 
-    /// Whether the task has had backpressure of late. Its own work is none if its input is what sets the limit.
+    /// Whether the task has had backpressure of late, or pauses for its upsert buffer. Its own work is none if its input is
+    /// what sets the limit.
     fn is_backpressured(&self) -> bool {
         let work = match self.past.work >= self.past.idle * IDLE_WEIGHT {
             true => self.past.work,
             false => 0.0,
         };
-        self.past.backpressure + work >= 1.0 - KEPT_PER_PERIOD
+        self.past.backpressure + work >= 1.0 - KEPT_PER_PERIOD || self.held_rows > self.free_held_rows()
     }
 
     /// What each channel may hold: its share of the recent rows, and at least an equal share.
@@ -282,18 +294,19 @@ impl Debloater {
         }
     }
 
-    /// The milliseconds for which the task takes no input, given the rows that its upsert buffer holds. That buffer cannot be
-    /// full, since it waits for some of the next rows. So it grows by no more than the limit in each target time.
-    pub fn pause_left_ms(&mut self, held_rows: usize, now_ms: u64) -> Option<u64> {
-        let free_rows = HELD_ROWS_MIN.max(self.limit * HELD_LIMITS);
+    /// The milliseconds for which the task takes no input. Its upsert buffer cannot be full, since it waits for some of the next
+    /// rows. So beyond its free rows, it grows by half as many in each target time.
+    pub fn pause_left_ms(&mut self, now_ms: u64) -> Option<u64> {
+        let (held_rows, free_rows) = (self.held_rows, self.free_held_rows());
         if self.limit == ROWS_MAX || held_rows <= free_rows {
             (self.held_rows_max, self.pause_ms) = (0, None);
             return None;
         }
         let new_rows = held_rows.saturating_sub(self.held_rows_max.max(free_rows));
-        if self.pause_ms.is_none() && new_rows > self.limit / 4 {
-            let length_ms =
-                self.settings.target.as_millis() as u64 * new_rows.min(self.limit) as u64 / self.limit as u64;
+        let rows_per_target = free_rows / HELD_LIMITS;
+        if self.pause_ms.is_none() && new_rows > rows_per_target / 4 {
+            let share = new_rows.min(rows_per_target) as f64 / rows_per_target as f64;
+            let length_ms = self.settings.target.mul_f64(share).as_millis() as u64;
             (self.held_rows_max, self.pause_ms) = (held_rows, Some((now_ms, length_ms)));
         }
         // A clock that was set back ends the pause early, never late.
@@ -302,5 +315,10 @@ impl Debloater {
             .filter(|(since_ms, length_ms)| now_ms.abs_diff(*since_ms) < *length_ms);
         self.pause_ms
             .map(|(since_ms, length_ms)| length_ms - now_ms.abs_diff(since_ms))
+    }
+
+    /// The rows that an upsert buffer holds before the task slows down.
+    fn free_held_rows(&self) -> usize {
+        HELD_ROWS_MIN.max(self.limit * HELD_LIMITS)
     }
 }

@@ -105,7 +105,7 @@ impl Model {
         }
         self.pass_on(index)?;
         let stage = &mut self.stages[index];
-        if stage.debloater.update() {
+        if stage.debloater.update(0) {
             stage
                 .debloater
                 .grants()
@@ -259,7 +259,7 @@ fn a_quiet_task_meets_a_burst_with_a_small_limit() {
     // A hundred rows a second, for an hour.
     for second in 0..3600 {
         debloater.on_step(second * 1_000_000);
-        debloater.update();
+        debloater.update(0);
         debloater.on_rows(None, 100);
         debloater.on_wait(WaitReason::Input);
     }
@@ -285,7 +285,7 @@ fn work_sets_the_limit_and_waits_for_input_do_not() {
         let mut debloater = Debloater::new(settings, 0);
         for second in 0..100 {
             debloater.on_step(second * 1_000_000);
-            debloater.update();
+            debloater.update(0);
             let rows = debloater.source_batch_rows();
             debloater.on_rows(None, rows);
             assert!(!debloater.on_worked(second * 1_000_000 + row_us * rows as u64));
@@ -306,7 +306,7 @@ fn the_only_busy_channel_gets_the_whole_limit() {
         debloater.on_rows(Some(3), 1000);
         debloater.on_wait(WaitReason::Full);
         debloater.on_step((period + 1) * TARGET_MS * 1000);
-        assert!(debloater.update());
+        assert!(debloater.update(0));
     }
     let rows: Vec<u32> = debloater
         .grants()
@@ -318,12 +318,32 @@ fn the_only_busy_channel_gets_the_whole_limit() {
 #[test]
 fn a_growing_upsert_buffer_pauses_its_task_and_never_stops_it() {
     let mut debloater = Debloater::new(settings(true), 1);
-    assert_eq!(debloater.pause_left_ms(HELD_ROWS_MIN, 1000), None);
-    let held_rows = HELD_ROWS_MIN + ROWS_AT_START / 2;
-    assert_eq!(debloater.pause_left_ms(held_rows, 1000), Some(TARGET_MS / 2));
-    assert_eq!(debloater.pause_left_ms(held_rows, 1049), Some(1));
-    assert_eq!(debloater.pause_left_ms(held_rows, 1050), None);
-    assert_eq!(debloater.pause_left_ms(held_rows, 1051), None);
-    assert_eq!(debloater.pause_left_ms(1 << 30, 1051), Some(TARGET_MS));
-    assert_eq!(Debloater::new(settings(false), 1).pause_left_ms(1 << 30, 0), None);
+    let mut pause_left_ms = |held_rows, now_ms| {
+        debloater.update(held_rows);
+        debloater.pause_left_ms(now_ms)
+    };
+    assert_eq!(pause_left_ms(HELD_ROWS_MIN, 1000), None);
+    let held_rows = HELD_ROWS_MIN + HELD_ROWS_MIN / 4;
+    assert_eq!(pause_left_ms(held_rows, 1000), Some(TARGET_MS / 2));
+    assert_eq!(pause_left_ms(held_rows, 1049), Some(1));
+    assert_eq!(pause_left_ms(held_rows, 1050), None);
+    assert_eq!(pause_left_ms(held_rows, 1051), None);
+    assert_eq!(pause_left_ms(1 << 30, 1051), Some(TARGET_MS));
+    assert!(debloater.grants().all(|grant| grant.backpressure.is_some()));
+
+    let mut unlimited = Debloater::new(settings(false), 1);
+    unlimited.update(1 << 30);
+    assert_eq!(unlimited.pause_left_ms(0), None);
+}
+
+/// Holding a row costs no time, and says nothing about the sink's speed.
+#[test]
+fn rows_raise_the_limit_only_when_they_leave_the_upsert_buffer() {
+    let mut debloater = Debloater::new(settings(true), 0);
+    for batches in 1..=100 {
+        debloater.on_rows(None, 2);
+        assert!(!debloater.update(batches * 20));
+    }
+    assert!(debloater.update(0));
+    assert_eq!(debloater.source_batch_rows(), 3);
 }

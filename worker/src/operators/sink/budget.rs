@@ -7,10 +7,12 @@
 use std::time::Duration;
 
 /// The rows of the first checkpoint, before the server's speed is known.
-const ROWS_AT_START: usize = 1024;
+const ROWS_AT_START: usize = 256;
 const ROWS_MIN: usize = 16;
 /// A short write says little, because the writer's buffer takes a part of it. So the budget grows at most by this factor.
 const GROWTH_MAX: usize = 16;
+/// A burst is this part of the budget. The buffers before the sink grow with a burst, and a barrier pushes their rows in too.
+const BURSTS_PER_BUDGET: usize = 4;
 /// The writer gets a checkpoint's changes in at least so many parts, so that their time shows the server's speed.
 const WRITES_MIN: usize = 8;
 /// The server is idle while a checkpoint completes. It gets work for so many times as long, and so keeps 80 % of its speed.
@@ -91,11 +93,17 @@ impl HoldBudget {
         };
     }
 
-    /// For how long the sink is to accept no rows. While no barrier comes, each further interval has its own budget.
-    pub(super) fn pause(&self, now_ms: u64) -> Option<Duration> {
-        let (rows, since_ms) = self.open?;
-        let intervals = (now_ms.saturating_sub(since_ms) / self.interval_ms).max(1);
-        (rows as u64 >= intervals.saturating_mul(self.rows_max as u64)).then(|| self.interval())
+    /// For how long the sink is to accept no rows. The `buffered_rows` of its upsert buffer are part of the next checkpoint too.
+    /// After a first burst, rows enter at the rate of one budget per interval, also while no barrier comes.
+    pub(super) fn pause(&mut self, buffered_rows: usize, now_ms: u64) -> Option<Duration> {
+        if buffered_rows > 0 {
+            self.open.get_or_insert((0, now_ms));
+        }
+        let (open_rows, since_ms) = self.open?;
+        let rows = open_rows + buffered_rows;
+        let due_ms = (rows as u64).saturating_mul(self.interval_ms) / self.rows_max as u64;
+        let early_ms = due_ms.saturating_sub(now_ms.saturating_sub(since_ms));
+        (rows >= self.rows_max / BURSTS_PER_BUDGET && early_ms > 0).then(|| Duration::from_millis(early_ms))
     }
 }
 
@@ -107,7 +115,7 @@ mod tests {
     fn write_times_ms(budget: &mut HoldBudget, now_ms: &mut u64, rows_per_second: u64) -> Vec<u64> {
         let mut cycle = || {
             let mut rows = 0;
-            while budget.pause(*now_ms).is_none() {
+            while budget.pause(0, *now_ms + budget.interval_ms).is_none() {
                 budget.on_rows(16, *now_ms);
                 rows += 16;
             }
@@ -134,9 +142,13 @@ mod tests {
     }
 
     #[test]
-    fn rows_keep_coming_while_there_is_no_barrier() {
+    fn rows_enter_in_one_burst_and_then_at_a_rate_also_without_a_barrier() {
         let mut budget = HoldBudget::new(Duration::from_secs(1));
-        budget.on_rows(ROWS_AT_START, 0);
-        assert!(budget.pause(1999).is_some() && budget.pause(2000).is_none());
+        let burst_rows = ROWS_AT_START / BURSTS_PER_BUDGET;
+        assert_eq!(budget.pause(burst_rows - 1, 0), None);
+        assert_eq!(budget.pause(burst_rows, 0), Some(Duration::from_millis(250)));
+        budget.on_rows(2 * ROWS_AT_START, 0);
+        assert_eq!(budget.pause(0, 1999), Some(Duration::from_millis(1)));
+        assert_eq!(budget.pause(0, 2000), None);
     }
 }

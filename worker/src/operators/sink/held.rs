@@ -117,11 +117,11 @@ impl HeldChanges {
         Some(rows)
     }
 
-    /// For how long the sink is to accept no rows, unless a barrier waits behind them.
-    pub(super) fn pause(&mut self, now_ms: u64) -> Option<Duration> {
+    /// For how long the sink is to accept no rows, unless a barrier waits behind them. See [`HoldBudget::pause`].
+    pub(super) fn pause(&mut self, buffered_rows: usize, now_ms: u64) -> Option<Duration> {
         match self.bytes >= BACKPRESSURE_BYTES {
             true => Some(self.budget.interval()),
-            false => self.budget.pause(now_ms),
+            false => self.budget.pause(buffered_rows, now_ms),
         }
     }
 
@@ -188,7 +188,10 @@ mod tests {
         let mut early = 0;
         while early == 0 {
             // So late that the budget allows all rows.
-            assert_eq!(held.pause(1 << 40).is_some(), held.bytes() >= BACKPRESSURE_BYTES);
+            assert_eq!(
+                held.pause(0, 1 << 40).is_some(),
+                held.bytes() >= BACKPRESSURE_BYTES
+            );
             assert!(held.bytes() <= OPEN_BYTES_MAX && !held.has_released());
             early = held.hold(mebibyte.clone(), 1);
         }

@@ -151,6 +151,7 @@ impl UpsertBuffer {
                     let its_batch = &mut self.queue[(replaced.batch - self.first_batch) as usize];
                     its_batch.keep[replaced.row] = false;
                     its_batch.waiting -= 1;
+                    self.held_rows -= 1;
                 }
                 continue;
             }
@@ -161,6 +162,7 @@ impl UpsertBuffer {
                 row + 1 < len && batch.rows.kind(row + 1).is_accumulate() && self.keys.key(row + 1) == key;
             if is_replaced_at_once || self.waiting.find(spread(hash), is_same_key).is_some() {
                 batch.keep[row] = false;
+                self.held_rows -= 1;
                 continue;
             }
             let retraction = Retraction {
@@ -183,7 +185,7 @@ impl UpsertBuffer {
         })
     }
 
-    /// How many rows wait.
+    /// How many rows wait, without the retractions that were replaced.
     #[must_use]
     pub fn held_rows(&self) -> usize {
         self.held_rows
@@ -221,7 +223,7 @@ impl UpsertBuffer {
         }
         self.first_batch += 1;
         self.held_bytes -= batch.bytes;
-        self.held_rows -= batch.rows.len();
+        self.held_rows -= batch.keep.iter().filter(|keep| **keep).count();
         for kind in batch
             .rows
             .kinds

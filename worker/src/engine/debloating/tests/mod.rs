@@ -19,6 +19,8 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 
 const INTERVAL_MS: u64 = 1000;
+/// Simulating a checkpoint of hours would take minutes.
+const HUNG_MS: u64 = 200 * INTERVAL_MS;
 const CHECKPOINTS: u64 = 10;
 
 /// `DISTINCT` and `GROUP BY` shuffle the rows.
@@ -119,6 +121,11 @@ impl SlowJob {
             || self.simulation.now_us() < self.simulation.durable_us.load(Relaxed)
         {
             self.step();
+            let time_ms = self.simulation.now_ms() - self.triggered_ms;
+            assert!(
+                time_ms < HUNG_MS,
+                "checkpoint {checkpoint} has not ended after {time_ms} ms"
+            );
             while let Some(event) = self.attempt.event() {
                 match event {
                     EngineEvent::Snapshot { prepares, .. } => {
@@ -169,10 +176,12 @@ fn checkpoints_stay_within_three_intervals_behind_every_slow_operator_and_sink()
         ("distant server", COPY, server, 100, 1),
         ("client of a SELECT", COPY, SinkModel::Client, 5, 5),
         ("print", COPY, SinkModel::Pipe, 0, 5),
-        ("local files", COPY, SinkModel::Disk, 5, 5),
+        ("local files", COPY, SinkModel::Disk, 5, 2),
         ("uploads", COPY_WIDE, SinkModel::Store, 50, 1),
         ("upsert buffer", DELETE, server, 5, 5),
-        ("held changes", DELETE, holding_server, 5, 1),
+        ("upsert buffer of a quick server", DELETE, server, 5, 1),
+        ("held changes", DELETE, holding_server, 5, 5),
+        ("held changes of a quick server", DELETE, holding_server, 5, 1),
         ("scalar function", CALL, BLACKHOLE, 1, 10),
         ("aggregate function", AGGREGATE, BLACKHOLE, 1, 10),
         ("lookup", LOOK_UP, BLACKHOLE, 1, 5),

@@ -6,6 +6,7 @@ use arrow::array::{ArrayRef, Int64Array};
 use arrow::datatypes::SchemaRef;
 use arrow::record_batch::RecordBatch;
 use holdfast_common::clock::{Clock, Random};
+use holdfast_common::limits::SINK_BUFFER_BYTES;
 use holdfast_common::{AttemptId, CheckpointId, JobId};
 use holdfast_dataflow::buffer_limit::BufferLimit;
 use holdfast_dataflow::connector::*;
@@ -17,6 +18,9 @@ use std::collections::VecDeque;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 use std::time::Duration;
+
+/// The size of a row in a local file.
+const WIDE_ROW_BYTES: usize = 2000;
 
 /// How a sink spends its time. Each one sizes its buffer as the connectors do that it stands for.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -278,12 +282,20 @@ impl SlowWriter {
 
 impl SinkWriter for SlowWriter {
     fn debloat(&mut self, target: Duration) {
-        let targets = if self.simulation.sink == SinkModel::Disk {
-            4
-        } else {
-            1
+        let (targets, first_rows, least_rows) = match self.simulation.sink {
+            SinkModel::Client => (1, 32, 32),
+            SinkModel::Disk => (
+                4,
+                SINK_BUFFER_BYTES / WIDE_ROW_BYTES,
+                SINK_BUFFER_BYTES / WIDE_ROW_BYTES,
+            ),
+            _ => (1, 100, 1),
         };
-        self.limit = Some(BufferLimit::new(target * targets, 100, 1..=1 << 20));
+        self.limit = Some(BufferLimit::new(
+            target * targets,
+            first_rows,
+            least_rows..=1 << 20,
+        ));
     }
 
     fn poll(&mut self, _: u64) -> Result<Readiness, ConnectorError> {
