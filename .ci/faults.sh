@@ -37,12 +37,6 @@ stateful() {
     faults stateful --runs 1 --backends "$1" --workloads "$2" "${@:3}"
 }
 
-# in_turn CASE... : prints the case of this commit.
-in_turn() {
-    shift "$((turn % $#))"
-    echo "$1"
-}
-
 # soak_stateful BACKEND : the long runs of all stateful workloads, with the seeds of this commit.
 soak_stateful() {
     local workloads

@@ -45,6 +45,12 @@ skip() {
     record "LEFT OUT" 0 "$1: $2"
 }
 
+# in_turn CASE... : prints the case of this commit.
+in_turn() {
+    shift "$((turn % $#))"
+    echo "$1"
+}
+
 # run_tests TARGET ARGUMENT... : runs a built test program. Fails if no test ran, which the program counts as a success.
 run_tests() {
     local program="$bin/tests/$1" output package
@@ -140,11 +146,27 @@ install_kdc() {
     install_packages krb5-kdc krb5-admin-server krb5-user
 }
 
-# ignored_e2e PATTERN... : the ignored end-to-end tests that match, side by side. Fails if a pattern matches none.
-ignored_e2e() {
+# list_ignored_e2e PATTERN... : the names of the ignored end-to-end tests that match. Fails if a pattern matches none.
+list_ignored_e2e() {
     local pattern
     for pattern in "$@"; do
-        [[ $("$bin/tests/e2e" --ignored --list "$pattern") == *": test"* ]] || { echo "no test matches: $pattern"; return 1; }
+        "$bin/tests/e2e" --ignored --list "$pattern" | grep ': test$' >/dev/null || { echo "no test matches: $pattern" >&2; return 1; }
     done
-    run_tests e2e --ignored "$@"
+    "$bin/tests/e2e" --ignored --list "$@" | sed -n 's/: test$//p'
+}
+
+# e2e_in_turns TURNS PATTERN... : this commit's share of those tests, side by side. Each test runs once in so many commits.
+e2e_in_turns() {
+    local turns=$1 names
+    shift
+    names=$(list_ignored_e2e "$@") || return
+    mapfile -t names < <(awk "(NR + $turn) % $turns == 0" <<<"$names")
+    # Without a name, the program would run every test.
+    ((${#names[@]})) || { echo "there are fewer than $turns tests: $*"; return 1; }
+    run_tests e2e --ignored --exact "${names[@]}"
+}
+
+# ignored_e2e PATTERN... : all of those tests.
+ignored_e2e() {
+    e2e_in_turns 1 "$@"
 }

@@ -33,14 +33,14 @@ prepare() {
         .ci/jars "$tools/sql-gateway" org.apache.flink:flink-sql-{jdbc-driver,client}:2.3.0
 }
 
-# on_servers PATTERN... : the tests of Kafka's client and connector, and these end-to-end tests. The broker ends with the suite.
+# on_servers TURNS : the tests of Kafka's client and connector, and a share of the end-to-end tests. The broker ends with the suite.
 on_servers() {
     coproc kafka { "$bin/test-kafka"; }
     read -r HOLDFAST_KAFKA KAFKA_STORES <&"${kafka[0]}" || return
     export HOLDFAST_KAFKA KAFKA_STORES
     step "connectors: Kafka's client" run_tests broker --ignored
     step "connectors: Kafka's transactions" run_tests holdfast_kafka --ignored tests::broker
-    step "connectors: end to end" ignored_e2e "$@"
+    step "connectors: end to end" e2e_in_turns "$1" cdc_readers iceberg jdbc kafka opensearch:: prometheus:: redis:: s3_ sql_gateway::
 }
 
 # administer OPTION... : the fault harness's administrator on all four servers, two at a time.
@@ -53,18 +53,20 @@ administer() {
 
 slice() {
     step "connectors: AWS's signatures" run_tests holdfast_aws --ignored
+    case $(in_turn administrator sinks) in
     # The seed has a restored backup, a purged binlog, a failover and a renamed table.
-    step "connectors: an administrator" administer --seed 2295 --operations 20
+    administrator) step "connectors: an administrator" administer --seed 2295 --operations 20 ;;
     # The seed's first round kills all workers, so every job restarts.
-    step "connectors: random queries into sinks" faults sinks --seed 27 --seconds 20
+    sinks) step "connectors: random queries into sinks" faults sinks --seed 27 --seconds 20 ;;
+    esac
     # Alone, because its snapshot advances only while the reader keeps up with the database's writes.
-    step "connectors: a CDC job" ignored_e2e cdc_copy_equals_postgres
-    on_servers cdc_readers_of iceberg_upserts jdbc_carries jdbc_connections jdbc_failures jdbc_held jdbc_loses jdbc_restores jdbc_truncation \
-        jdbc_writes kafka:: kafka_avro kafka_group kafka_security kerberos::a_kafka_job opensearch:: prometheus_sees redis:: s3:: flinks_driver
+    step "connectors: a CDC job" e2e_in_turns 3 cdc_copy_equals
+    on_servers 3
 }
 
 soak() {
     step "connectors: an administrator" administer --seed "$turn" --operations 500
     step "connectors: random queries into sinks" faults sinks --seed "${turn}0" --runs 10 --seconds 120 --until-faults 500
-    on_servers cdc:: iceberg jdbc kafka opensearch:: prometheus:: redis:: s3_ sql_gateway::
+    RUST_TEST_THREADS=1 step "connectors: CDC jobs" ignored_e2e cdc_copy_equals
+    on_servers 1
 }

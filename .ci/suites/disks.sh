@@ -7,11 +7,19 @@ prepare() {
     install_packages e2fsprogs
 }
 
+if [ "$(id -u)" != 0 ]; then
+    slice() { skip "full disks and a loss of power" "they need root"; }
+    return
+fi
+
+full_disks() { step "full disks" ignored_e2e full_disk; }
+loss_of_power() { step "loss of power" run_tests holdfast_raft --ignored a_loss_of_power; }
+
 slice() {
-    if [ "$(id -u)" != 0 ]; then
-        skip "full disks and a loss of power" "they need root"
-        return
-    fi
-    step "full disks" ignored_e2e full_disk
-    step "loss of power" run_tests holdfast_raft --ignored a_loss_of_power
+    "$(in_turn full_disks loss_of_power)"
+}
+
+soak() {
+    full_disks
+    loss_of_power
 }

@@ -11,18 +11,24 @@ prepare() {
 }
 
 slice() {
-    step "faults: control" faults run --seed 1 --seconds 5 --faults none --workloads register,jobs,eos,catalogue,control
     step "faults: keys, jobs and rows" faults run --seed 100 --seconds 20
     step "faults: bank, files and attempts" faults run --seed 200 --seconds 15 --workloads bank,files,attempts
-    step "faults: a wide job" faults run --seed 700 --seconds 10 --workloads eos --parallelism 16
     step "faults: coordinators only, without root" faults run --seed 500 --seconds 10 --loopback --workloads register,eos \
         --faults "$of_coordinators"
     step "faults: ZooKeeper's clients" faults run --seed 600 --seconds 10 --workloads zookeeper --faults "$of_zookeeper"
-    step "faults: a slow disk and a faulty worker" faults slow --workloads register,catalogue --delays 0 --episodes 1 \
-        --storm-seconds 0 --faults fsync-slow-leader,storage-refuse-worker
-    step "faults: ordered queries" stateful hashmap "$ordered_queries" --seconds 20
-    step "faults: Debezium" stateful hashmap debezium --seconds 20
-    step "faults: Kafka" faults kafka --seed 3 --brokers 1 --seconds 25
+    case $(in_turn first second) in
+    first)
+        step "faults: control" faults run --seed 1 --seconds 5 --faults none --workloads register,jobs,eos,catalogue,control
+        step "faults: ordered queries" stateful hashmap "$ordered_queries" --seconds 20
+        step "faults: Kafka" faults kafka --seed 3 --brokers 1 --seconds 25
+        ;;
+    second)
+        step "faults: a wide job" faults run --seed 700 --seconds 10 --workloads eos --parallelism 16
+        step "faults: a slow disk and a faulty worker" faults slow --workloads register,catalogue --delays 0 --episodes 1 \
+            --storm-seconds 0 --faults fsync-slow-leader,storage-refuse-worker
+        step "faults: Debezium" stateful hashmap debezium --seconds 20
+        ;;
+    esac
 }
 
 soak() {

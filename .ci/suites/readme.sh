@@ -18,15 +18,25 @@ run_first_command() {
 }
 
 # What users time on their own cluster: nothing may be lost or duplicated, and a leader's death restarts nothing.
-# `all` includes the slow cases, which fail by themselves if the cluster does not cope.
+# The slow cases fail by themselves if the cluster does not cope.
 drill() {
     "$holdfast_release" drill leader --runs 3 --output json | tee "$results/drill.json" &&
         grep -q '"tasks_restarted": *0\b' "$results/drill.json" &&
-        "$holdfast_release" drill all --runs 1 --report "$results/drill.html" && [ -s "$results/drill.html" ]
+        "$holdfast_release" drill "$1" --runs 1 --report "$results/drill.html" && [ -s "$results/drill.html" ]
+}
+
+# run_commands CASE : the README's commands, and this case of the drill.
+run_commands() {
+    unset HOLDFAST_BIN
+    step "README: commands" readme_names_the_commands
+    step "README: build" build && step "README: first command" run_first_command && step "README: drill" drill "$1"
 }
 
 slice() {
-    unset HOLDFAST_BIN
-    step "README: commands" readme_names_the_commands
-    step "README: build" build && step "README: first command" run_first_command && step "README: drill" drill
+    run_commands "$(in_turn leader-graceful pause-leader follower worker worker-graceful worker-silent storage-outage rescale update \
+        partition-leader blip slow-disk slow-network slow-worker)"
+}
+
+soak() {
+    run_commands all
 }

@@ -1,6 +1,6 @@
 # shellcheck shell=bash disable=SC2154
 # What the releases have stored and promised (tests/released), and upgrades of their clusters.
-# The archives run 22 jobs, which need both cores.
+# The archives run some 60 jobs, which need both cores.
 alone=true
 
 export RELEASED_DIR="$tools/released"
@@ -15,14 +15,16 @@ prepare() {
         step "released: binaries" provide_binaries
 }
 
-# Side by side, because their jobs mostly wait for rate-limited sources.
+# open_archives WAY : side by side, because their jobs mostly wait for rate-limited sources. Fails if none was opened that way.
 open_archives() {
-    basename -s .tar.xz tests/released/*.tar.xz | xargs -P 0 -n 1 .ci/isolated tests/released/open.sh "$holdfast"
+    basename -s .tar.xz tests/released/*.tar.xz | WAYS=$1 xargs -P 0 -n 1 .ci/isolated tests/released/open.sh "$holdfast" | grep .
 }
 
 slice() {
     if .ci/isolated --check; then
-        step "released: archives" open_archives
+        step "released: recovery from backups" open_archives recover &
+        step "released: archives" open_archives start
+        wait
         step "released: interfaces" .ci/isolated tests/released/interface.py "$holdfast"
     else
         skip "released: archives and interfaces" "they need root or user namespaces"

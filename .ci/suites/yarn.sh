@@ -1,6 +1,5 @@
 # shellcheck shell=bash disable=SC2154
 # The application master on a real YARN, whose jars come from Maven Central.
-. .ci/faults.sh
 
 if ! .ci/isolated --check; then
     slice() { skip yarn "it needs root or user namespaces"; }

@@ -4,6 +4,7 @@
 alone=true
 peers="$tools/zookeeper"
 export RUST_TEST_THREADS=2 KAFKA_CLASSPATH="$peers/kafka/libs/*" FLINK_JARS="$peers/flink/deps/lib"
+of_kafka_and_imports=(zookeeper_brokers zookeeper_import zookeeper_starts_from_an_export kerberos_acls)
 
 # fetch_flink DIR : Flink's jars, in DIR/flink/deps/lib. Maven Central has no distribution of Flink, but PyPI has.
 fetch_flink() {
@@ -27,13 +28,12 @@ same_replies() {
 
 slice() {
     HOLDFAST_TEST_CASES=5 same_replies
-    step "ZooKeeper: Kafka, Flink and an import" ignored_e2e zookeeper_brokers the_gateway_hides zookeeper_import_keeps \
-        zookeeper_starts_from_an_export kerberos_acls
+    step "ZooKeeper: Kafka, Flink and imports" e2e_in_turns 4 "${of_kafka_and_imports[@]}" zookeeper_flink
 }
 
 soak() {
     same_replies
-    step "ZooKeeper: Kafka and imports" ignored_e2e zookeeper_brokers zookeeper_import zookeeper_starts_from_an_export
+    step "ZooKeeper: Kafka and imports" ignored_e2e "${of_kafka_and_imports[@]}"
     # The output has the seconds that each failover took.
     step "ZooKeeper: Flink" run_tests e2e --ignored --nocapture --test-threads 1 zookeeper_flink
 }
