@@ -488,6 +488,10 @@ impl SinkWriter for Redacting<Box<dyn SinkWriter>> {
         self.inner.flush_soon();
     }
 
+    fn is_writing(&self) -> bool {
+        self.inner.is_writing()
+    }
+
     fn end_replay(&mut self) -> ConnectorResult<()> {
         self.resolved.redact(self.inner.end_replay())
     }

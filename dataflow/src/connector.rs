@@ -600,6 +600,11 @@ pub trait SinkWriter: Send {
     /// No further rows come soon, so the buffered ones need not wait for a flush interval.
     fn flush_soon(&mut self) {}
 
+    /// Whether it has rows that its server has not acknowledged. It calls [`SinkContext::wake`] when that ends.
+    fn is_writing(&self) -> bool {
+        false
+    }
+
     /// The job's sources have caught up ([`SourceReader::has_caught_up`]), so the table is not ahead of the rows that follow.
     ///
     /// # Errors

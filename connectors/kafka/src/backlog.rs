@@ -55,6 +55,11 @@ impl Backlog {
         self.is_full
     }
 
+    /// Whether the brokers have acknowledged everything.
+    pub(super) fn is_empty(&self) -> bool {
+        self.bytes == 0
+    }
+
     fn limit_bytes(&self) -> usize {
         self.limit.as_ref().map_or(self.bytes_max, BufferLimit::get)
     }

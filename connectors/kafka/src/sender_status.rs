@@ -23,6 +23,8 @@ pub(super) struct SenderStatus {
 #[derive(Default)]
 struct StatusState {
     backlog: Backlog,
+    /// Whether to wake the writer when the backlog is empty.
+    is_empty_awaited: bool,
     /// Rows and calls that were rejected and are tried again.
     blocked_count: usize,
     /// When the last of them was accepted.
@@ -77,10 +79,20 @@ impl SenderStatus {
     }
 
     pub(super) fn release(&self, bytes: usize) {
-        let has_room_again = self.lock().backlog.remove(bytes, Instant::now());
-        if has_room_again {
+        let mut state = self.lock();
+        let has_room_again = state.backlog.remove(bytes, Instant::now());
+        let has_emptied = state.backlog.is_empty() && std::mem::take(&mut state.is_empty_awaited);
+        drop(state);
+        if has_room_again || has_emptied {
             self.wake.wake();
         }
+    }
+
+    /// Whether records are unacknowledged. If so, their acknowledgement wakes the writer.
+    pub(super) fn has_backlog(&self) -> bool {
+        let mut state = self.lock();
+        state.is_empty_awaited = !state.backlog.is_empty();
+        state.is_empty_awaited
     }
 
     /// Asks what becomes of a row. `is_blocked` is the caller's record of whether it is blocked.

@@ -366,6 +366,14 @@ impl SinkWriter for KafkaWriter {
         Ok(Readiness::Ready((!left.is_zero()).then_some(left)))
     }
 
+    fn flush_soon(&mut self) {
+        self.flush_buffer();
+    }
+
+    fn is_writing(&self) -> bool {
+        self.buffered_since_ms.is_some() || self.status.has_backlog()
+    }
+
     fn write(&mut self, rows: &RecordBatch) -> Result<(), ConnectorError> {
         self.write_changelog(rows, &[])
     }

@@ -331,6 +331,9 @@ impl Operator for SinkOperator {
         if let Some(holding) = &mut self.holding {
             holding.now_ms = now_ms;
             holding.is_writer_full = is_full;
+            if holding.holds && !self.writer.is_writing() {
+                holding.changes.on_writer_idle(now_ms);
+            }
         }
         let buffered_rows = self.upserts.as_ref().map_or(0, UpsertBuffer::held_rows);
         let has_budget = self.holding.as_ref().is_some_and(|holding| holding.holds);

@@ -24,6 +24,8 @@ pub(super) struct AsyncWriter<T: AsyncTable> {
     context: SinkContext,
     buffer: T::Buffer,
     waiting_since_ms: Option<u64>,
+    /// See [`SinkWriter::flush_soon`].
+    wants_flush: bool,
     holding_since_ms: Option<u64>,
     /// How many rows it was given.
     rows: u64,
@@ -56,6 +58,7 @@ impl<T: AsyncTable> AsyncWriter<T> {
             context: context.clone(),
             buffer: table.buffer(),
             waiting_since_ms: None,
+            wants_flush: false,
             holding_since_ms: None,
             rows: 0,
             flushes,
@@ -74,6 +77,7 @@ impl<T: AsyncTable> AsyncWriter<T> {
     fn flush(&mut self, barrier: Option<QueuedBarrier>, ends_replay: bool) -> Result<(), ConnectorError> {
         let buffer = self.table.take(&mut self.buffer);
         self.waiting_since_ms = None;
+        self.wants_flush = false;
         self.progress.in_flight.fetch_add(1, Ordering::SeqCst);
         let sent = self.flushes.send(QueuedFlush {
             buffer,
@@ -110,7 +114,7 @@ impl<T: AsyncTable> AsyncWriter<T> {
         let left = policy.interval.map(|interval| interval.saturating_sub(waited));
         let limit = self.progress.limit().as_ref().map(BufferLimit::get);
         let is_full = rows >= limit.unwrap_or(policy.rows_max) || bytes >= policy.bytes_max;
-        let is_due = is_full || rows >= policy.rows || left == Some(Duration::ZERO);
+        let is_due = is_full || self.wants_flush || rows >= policy.rows || left == Some(Duration::ZERO);
         let in_flight = self.progress.in_flight.load(Ordering::SeqCst);
         match in_flight.checked_sub(policy.flushes_max) {
             None if is_due => self.flush(None, false).map(|()| Readiness::Ready(None)),
@@ -145,10 +149,11 @@ impl<T: AsyncTable> SinkWriter for AsyncWriter<T> {
     }
 
     fn flush_soon(&mut self) {
-        if T::fill(&self.buffer).rows > 0 {
-            // As if the rows had waited for ever.
-            self.waiting_since_ms = Some(0);
-        }
+        self.wants_flush = T::fill(&self.buffer).rows > 0;
+    }
+
+    fn is_writing(&self) -> bool {
+        T::fill(&self.buffer).rows > 0 || self.progress.in_flight.load(Ordering::SeqCst) > 0
     }
 
     fn end_replay(&mut self) -> Result<(), ConnectorError> {

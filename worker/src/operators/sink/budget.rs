@@ -9,23 +9,23 @@ use std::time::Duration;
 /// The rows of the first checkpoint, before the server's speed is known.
 const ROWS_AT_START: usize = 256;
 const ROWS_MIN: usize = 16;
-/// A short write says little, because the writer's buffer takes a part of it. So the budget grows at most by this factor.
-const GROWTH_MAX: usize = 16;
+/// A few rows may be cheaper than those that follow, so the budget grows at most to this multiple of a release.
+const GROWTH_MAX: usize = 64;
 /// A burst is this part of the budget. The buffers before the sink grow with a burst, and a barrier pushes their rows in too.
 const BURSTS_PER_BUDGET: usize = 4;
-/// The writer gets a checkpoint's changes in at least so many parts, so that their time shows the server's speed.
-const WRITES_MIN: usize = 8;
 /// The server is idle while a checkpoint completes. It gets work for so many times as long, and so keeps 80 % of its speed.
-const WORK_PER_CHECKPOINT_TIME: u64 = 4;
+const WORK_PER_IDLE_TIME: u64 = 4;
 /// A slow checkpoint raises that work to at most so many intervals.
 const INTERVALS_MAX: u64 = 10;
 
-/// A release that the writer has not got completely.
+/// A release that the server has not acknowledged completely.
 struct ReleaseProgress {
     since_ms: u64,
-    /// How long its checkpoint took after the barrier.
-    checkpoint_ms: u64,
+    /// How long the server has waited for the release's checkpoint to complete.
+    idle_ms: u64,
     rows: usize,
+    /// Whether the writer has all its rows.
+    is_handed_over: bool,
 }
 
 /// The budget of one sink subtask.
@@ -34,7 +34,8 @@ pub(super) struct HoldBudget {
     rows_max: usize,
     /// The rows since the last barrier, and when the first of them came.
     open: Option<(usize, u64)>,
-    barrier_ms: Option<u64>,
+    /// The last barrier or the end of the last release, whichever is later.
+    idle_since_ms: Option<u64>,
     release: Option<ReleaseProgress>,
 }
 
@@ -46,7 +47,7 @@ impl HoldBudget {
             interval_ms,
             rows_max: ROWS_AT_START.saturating_mul(interval_ms.div_ceil(1000) as usize),
             open: None,
-            barrier_ms: None,
+            idle_since_ms: None,
             release: None,
         }
     }
@@ -62,26 +63,31 @@ impl HoldBudget {
 
     pub(super) fn on_barrier(&mut self, now_ms: u64) {
         self.open = None;
-        self.barrier_ms = Some(now_ms);
-    }
-
-    /// The most rows that the writer is to get at once.
-    pub(super) fn write_rows_max(&self) -> usize {
-        self.rows_max / WRITES_MIN
+        self.idle_since_ms = Some(now_ms);
     }
 
     /// The writer has got released rows. `is_last`: no others are released.
-    pub(super) fn on_written(&mut self, rows: usize, is_last: bool, now_ms: u64) {
+    pub(super) fn on_handed_over(&mut self, rows: usize, is_last: bool, now_ms: u64) {
+        // A checkpoint completes only when the server has the rows of the release before.
+        self.on_acknowledged(now_ms);
         let release = self.release.get_or_insert(ReleaseProgress {
             since_ms: now_ms,
-            checkpoint_ms: self.barrier_ms.map_or(0, |at_ms| now_ms.saturating_sub(at_ms)),
+            idle_ms: self.idle_since_ms.map_or(0, |at_ms| now_ms.saturating_sub(at_ms)),
             rows: 0,
+            is_handed_over: false,
         });
         release.rows += rows;
-        let Some(release) = self.release.take_if(|_| is_last) else {
+        release.is_handed_over = is_last;
+    }
+
+    /// The server has all rows that the writer has got. If those are a whole release, its time shows the server's speed.
+    pub(super) fn on_acknowledged(&mut self, now_ms: u64) {
+        let Some(release) = self.release.take_if(|release| release.is_handed_over) else {
             return;
         };
-        let work_ms = release.checkpoint_ms.saturating_mul(WORK_PER_CHECKPOINT_TIME);
+        // A checkpoint that waits for the server must not raise the budget: the next one would wait longer still.
+        self.idle_since_ms = Some(now_ms);
+        let work_ms = release.idle_ms.saturating_mul(WORK_PER_IDLE_TIME);
         let work_ms = work_ms.clamp(self.interval_ms, self.interval_ms.saturating_mul(INTERVALS_MAX));
         let took_ms = now_ms.saturating_sub(release.since_ms).max(1);
         let in_time = (release.rows as u64).saturating_mul(work_ms) / took_ms;
@@ -121,9 +127,9 @@ mod tests {
             }
             budget.on_barrier(*now_ms);
             let took_ms = rows as u64 * 1000 / rows_per_second;
-            budget.on_written(0, false, *now_ms + 50);
+            budget.on_handed_over(rows, true, *now_ms + 50);
             *now_ms += 50 + took_ms;
-            budget.on_written(rows, true, *now_ms);
+            budget.on_acknowledged(*now_ms);
             took_ms
         };
         (0..5).map(|_| cycle()).collect()
@@ -138,6 +144,21 @@ mod tests {
                 times_ms[3..].iter().all(|took_ms| (900..=1100).contains(took_ms)),
                 "{times_ms:?}"
             );
+        }
+    }
+
+    /// The writer's buffer takes each release at once, and each barrier comes while the server is still writing.
+    #[test]
+    fn neither_the_writers_buffer_nor_a_wait_for_the_server_raises_the_budget() {
+        let (mut budget, mut now_ms) = (HoldBudget::new(Duration::from_secs(1)), 0);
+        for _ in 0..5 {
+            let rows = budget.rows_max;
+            budget.on_handed_over(rows, true, now_ms);
+            budget.on_barrier(now_ms);
+            now_ms += 5 * rows as u64;
+            budget.on_acknowledged(now_ms);
+            now_ms += 10;
+            assert_eq!(budget.rows_max, 200);
         }
     }
 

@@ -103,18 +103,16 @@ impl HeldChanges {
 
     /// The next batch for the writer.
     pub(super) fn pop(&mut self, now_ms: u64) -> Option<RowBatch> {
-        let HeldRows { mut rows, bytes } = self.released.pop_front()?;
-        let count = self.budget.write_rows_max();
-        if rows.len() > count {
-            let rest = rows.slice(count, rows.len() - count);
-            self.released.push_front(HeldRows { rows: rest, bytes });
-            rows = rows.slice(0, count);
-        } else {
-            self.bytes -= bytes;
-        }
+        let HeldRows { rows, bytes } = self.released.pop_front()?;
+        self.bytes -= bytes;
         self.budget
-            .on_written(rows.len(), self.released.is_empty(), now_ms);
+            .on_handed_over(rows.len(), self.released.is_empty(), now_ms);
         Some(rows)
+    }
+
+    /// The server has acknowledged every batch that [`Self::pop`] has returned.
+    pub(super) fn on_writer_idle(&mut self, now_ms: u64) {
+        self.budget.on_acknowledged(now_ms);
     }
 
     /// For how long the sink is to accept no rows, unless a barrier waits behind them. See [`HoldBudget::pause`].

@@ -245,6 +245,7 @@ impl Sink for SlowTable {
             simulation: self.0.clone(),
             limit: None,
             buffered_rows: 0,
+            wants_flush: false,
             flushes: VecDeque::new(),
         }))
     }
@@ -262,6 +263,7 @@ struct SlowWriter {
     simulation: Arc<Simulation>,
     limit: Option<BufferLimit>,
     buffered_rows: usize,
+    wants_flush: bool,
     /// The rows and the end of each unfinished one.
     flushes: VecDeque<(usize, u64)>,
 }
@@ -272,6 +274,7 @@ impl SlowWriter {
         let busy_us = self.flushes.back().map_or(0, |(_, end_us)| *end_us);
         let mut end_us = busy_us.max(self.simulation.now_us());
         let rows = std::mem::take(&mut self.buffered_rows);
+        self.wants_flush = false;
         if rows > 0 {
             end_us += self.simulation.time_us(rows);
             self.flushes.push_back((rows, end_us));
@@ -313,14 +316,22 @@ impl SinkWriter for SlowWriter {
                 limit.on_probe(took(1));
             }
         }
-        if simulation.sink == SinkModel::Store || self.buffered_rows < limit.get() {
-            return Ok(Readiness::Ready(None));
-        }
-        if !self.flushes.is_empty() {
+        let is_full = simulation.sink != SinkModel::Store && self.buffered_rows >= limit.get();
+        if is_full && !self.flushes.is_empty() {
             return Ok(Readiness::Full);
         }
-        self.flush();
+        if (is_full || self.wants_flush) && self.flushes.is_empty() {
+            self.flush();
+        }
         Ok(Readiness::Ready(None))
+    }
+
+    fn flush_soon(&mut self) {
+        self.wants_flush = true;
+    }
+
+    fn is_writing(&self) -> bool {
+        self.buffered_rows > 0 || !self.flushes.is_empty()
     }
 
     fn write(&mut self, rows: &RecordBatch) -> Result<(), ConnectorError> {
