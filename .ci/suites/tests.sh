@@ -4,8 +4,20 @@ alone=true
 
 of_faulty_members=(blocklist:: slow_coordinators::)
 
+# Cargo starts each test program through this runner, which leaves out the end-to-end tests and yields the cores to them.
+# shellcheck disable=SC2016
+all_but_e2e='target."cfg(all())".runner = ["sh", "-c", "case $0 in */e2e-*) ;; *) exec nice -n 5 \"$0\" \"$@\" ;; esac"]'
+
+cargo_test() {
+    env -u HOLDFAST_BIN cargo test "${test_options[@]}" "${all_features[@]}" --no-fail-fast "$@"
+}
+
+# Cargo runs its test programs one after another. The end-to-end tests mostly wait, so the others run beside them.
 ordinary_tests() {
-    step "tests" env -u HOLDFAST_BIN cargo test "${test_options[@]}" "${all_features[@]}" --no-fail-fast
+    step "tests: all but end to end" cargo_test --config "$all_but_e2e" >"$results/others.log" &
+    step "tests: end to end" cargo_test --test e2e
+    wait
+    cat "$results/others.log"
 }
 
 slice() {
