@@ -119,6 +119,8 @@ pub const KV_VALUE_BYTES_MAX: usize = 256 << 10;
 pub const KV_BYTES_MAX: usize = 256 << 20;
 /// Deadline of one call to snapshot storage or an object store that moves no data to speak of.
 pub const STORAGE_DEADLINE: Duration = Duration::from_secs(15);
+/// How long a job waits for a store that throttles its requests before it restarts. S3 takes about a minute to scale a prefix.
+pub const THROTTLING_WAIT_MAX: Duration = Duration::from_secs(90);
 /// Slowest transfer that is waited for: a large object's deadline grows by its size over this.
 pub const STORAGE_BYTES_PER_SECOND_MIN: u64 = 2 << 20;
 /// Deletions that run at once, so that collecting many objects neither takes for ever nor floods the store.
@@ -230,8 +232,8 @@ pub const SOURCE_BLOCK_BYTES: u64 = 1 << 20;
 pub const SOURCE_READ_AHEAD_BLOCKS: usize = 16;
 /// Requests of one file source's subtask at a time, and files that it fetches ahead: small files cost one latency each.
 pub const SOURCE_REQUESTS_MAX: usize = 128;
-/// Deadline of one of them. It shares the network with the others.
-pub const SOURCE_REQUEST_DEADLINE: Duration = Duration::from_secs(4 * STORAGE_DEADLINE.as_secs());
+/// Deadline of one of them. It may be throttled, and shares the network with the others.
+pub const SOURCE_REQUEST_DEADLINE: Duration = THROTTLING_WAIT_MAX.saturating_add(STORAGE_DEADLINE);
 /// What a file sink gathers before it writes.
 pub const SINK_BUFFER_BYTES: usize = 256 << 10;
 /// One part of an upload to an object store; S3 wants at least 5 MiB and at most 10,000 parts.

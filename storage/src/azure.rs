@@ -7,9 +7,11 @@ mod tests;
 
 use crate::error::describe;
 use crate::hadoop::{HadoopProperties, HadoopValue};
+use crate::http::StoreConnector;
+use crate::rotation::{FileLogin, RotatingCredentials, SharedProvider};
 use crate::{StorageError, http};
 use holdfast_common::location::Location;
-use object_store::azure::{AzureConfigKey, MicrosoftAzure, MicrosoftAzureBuilder};
+use object_store::azure::{AzureConfigKey, AzureCredential, MicrosoftAzure, MicrosoftAzureBuilder};
 
 const KEY: &str = "fs.azure.account.key";
 const FIXED_SAS: &str = "fs.azure.sas.fixed.token";
@@ -50,6 +52,7 @@ struct AzureContainer<'a> {
 pub(crate) fn open(
     location: &Location,
     hadoop: &HadoopProperties,
+    connector: &StoreConnector,
 ) -> Result<(MicrosoftAzure, String), StorageError> {
     let container = AzureContainer::new(location, hadoop);
     for name in ENCRYPTION {
@@ -57,21 +60,63 @@ pub(crate) fn open(
             return Err(value.unsupported("let the account or an encryption scope encrypt, and remove it"));
         }
     }
-    let endpoint = container.endpoint()?;
-    let AzureLogin { builder, identity } = container.login()?;
-    let builder = builder
-        .with_account(container.account)
-        .with_container_name(container.name)
-        .with_client_options(http::client_options(Some(&endpoint)))
-        .with_http_connector(http::StoreConnector)
-        .with_retry(http::retry_config())
-        .with_endpoint(endpoint);
-    match builder.build() {
-        Ok(store) => Ok((store, identity)),
-        Err(error) => Err(StorageError::Invalid(format!(
-            "cannot use {identity}: {}",
-            describe(&error)
-        ))),
+    let client = AzureClient {
+        location: location.clone(),
+        endpoint: container.endpoint()?,
+        connector: connector.clone(),
+    };
+    let (credentials, identity) = RotatingCredentials::new(client.clone(), hadoop)?;
+    let builder = MicrosoftAzureBuilder::new().with_credentials(credentials);
+    client.build(&container, AzureLogin { builder, identity })
+}
+
+/// All that a client is built from, except its login.
+#[derive(Clone)]
+struct AzureClient {
+    location: Location,
+    endpoint: String,
+    connector: StoreConnector,
+}
+
+impl AzureClient {
+    fn build(
+        &self,
+        container: &AzureContainer<'_>,
+        AzureLogin { builder, identity }: AzureLogin,
+    ) -> Result<(MicrosoftAzure, String), StorageError> {
+        let builder = builder
+            .with_account(container.account)
+            .with_container_name(container.name)
+            .with_client_options(http::client_options(Some(&self.endpoint)))
+            .with_http_connector(self.connector.clone())
+            .with_retry(http::retry_config())
+            .with_endpoint(self.endpoint.clone());
+        match builder.build() {
+            Ok(store) => Ok((store, identity)),
+            Err(error) => Err(StorageError::Invalid(format!(
+                "cannot use {identity}: {}",
+                describe(&error)
+            ))),
+        }
+    }
+}
+
+impl FileLogin for AzureClient {
+    type Credential = AzureCredential;
+
+    /// The library itself reads the token file of a workload identity again.
+    fn key_file(&self, _: &HadoopProperties) -> Result<Vec<u8>, StorageError> {
+        Ok(Vec::new())
+    }
+
+    /// The library makes its providers only as parts of a client.
+    fn provider(
+        &self,
+        hadoop: &HadoopProperties,
+    ) -> Result<(SharedProvider<AzureCredential>, String), StorageError> {
+        let container = AzureContainer::new(&self.location, hadoop);
+        let (store, identity) = self.build(&container, container.login()?)?;
+        Ok((store.credentials().clone(), identity))
     }
 }
 

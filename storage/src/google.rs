@@ -5,9 +5,11 @@ mod tests;
 
 use crate::error::describe;
 use crate::hadoop::{HadoopProperties, HadoopValue};
+use crate::http::StoreConnector;
+use crate::rotation::{FileLogin, RotatingCredentials, SharedProvider};
 use crate::{StorageError, http};
 use holdfast_common::location::Location;
-use object_store::gcp::{GoogleCloudStorage, GoogleCloudStorageBuilder};
+use object_store::gcp::{GcpCredential, GoogleCloudStorage, GoogleCloudStorageBuilder};
 use std::path::Path;
 
 const KEY_FILE: &str = "auth.service.account.json.keyfile";
@@ -33,6 +35,7 @@ enum GoogleLogin {
 pub(crate) fn open(
     location: &Location,
     hadoop: &HadoopProperties,
+    connector: &StoreConnector,
 ) -> Result<(GoogleCloudStorage, String), StorageError> {
     for (name, advice) in UNSUPPORTED {
         if let Some(value) = property(hadoop, name)? {
@@ -44,7 +47,7 @@ pub(crate) fn open(
     let mut builder = GoogleCloudStorageBuilder::new()
         .with_bucket_name(location.authority())
         .with_client_options(http::client_options(endpoint))
-        .with_http_connector(http::StoreConnector)
+        .with_http_connector(connector.clone())
         .with_retry(http::retry_config());
     if let Some(url) = &root {
         // The library would panic at the first request.
@@ -54,9 +57,9 @@ pub(crate) fn open(
         builder = builder.with_base_url(endpoint.unwrap_or_default());
     }
     let (builder, identity) = match login(hadoop)? {
-        GoogleLogin::KeyFile(file) => {
-            let identity = identity_in(&file)?;
-            (builder.with_application_credentials(file.text), identity)
+        GoogleLogin::KeyFile(_) => {
+            let (credentials, identity) = RotatingCredentials::new(KeyFileLogin(builder.clone()), hadoop)?;
+            (builder.with_credentials(credentials), identity)
         }
         GoogleLogin::MetadataServer => (builder, "the service account of this machine or pod".to_owned()),
         // Without a token of some kind, the library asks the metadata server before each write.
@@ -65,12 +68,51 @@ pub(crate) fn open(
             "the anonymous user".to_owned(),
         ),
     };
+    build(builder, identity)
+}
+
+fn build(
+    builder: GoogleCloudStorageBuilder,
+    identity: String,
+) -> Result<(GoogleCloudStorage, String), StorageError> {
     match builder.build() {
         Ok(store) => Ok((store, identity)),
         Err(error) => Err(StorageError::Invalid(format!(
             "cannot use {identity}: {}",
             describe(&error)
         ))),
+    }
+}
+
+/// A builder that has everything but credentials.
+struct KeyFileLogin(GoogleCloudStorageBuilder);
+
+impl FileLogin for KeyFileLogin {
+    type Credential = GcpCredential;
+
+    fn key_file(&self, hadoop: &HadoopProperties) -> Result<Vec<u8>, StorageError> {
+        read_key_file(&required_key_file(hadoop)?)
+    }
+
+    /// The library makes its providers only as parts of a client.
+    fn provider(
+        &self,
+        hadoop: &HadoopProperties,
+    ) -> Result<(SharedProvider<GcpCredential>, String), StorageError> {
+        let file = required_key_file(hadoop)?;
+        let identity = identity_in(&file)?;
+        let (store, identity) = build(self.0.clone().with_application_credentials(file.text), identity)?;
+        Ok((store.credentials().clone(), identity))
+    }
+}
+
+/// A store that was opened with a key file never becomes the machine's identity.
+fn required_key_file(hadoop: &HadoopProperties) -> Result<HadoopValue, StorageError> {
+    match login(hadoop)? {
+        GoogleLogin::KeyFile(file) => Ok(file),
+        GoogleLogin::MetadataServer | GoogleLogin::Anonymous => Err(StorageError::Unavailable(
+            "no key file for Google Cloud Storage is configured any longer".to_owned(),
+        )),
     }
 }
 
@@ -111,10 +153,18 @@ fn gcloud_file(hadoop: &HadoopProperties) -> Option<HadoopValue> {
     Path::new(&text).exists().then_some(HadoopValue { text, origin })
 }
 
+fn shown(file: &HadoopValue) -> String {
+    format!("the key file {} from {}", file.text, file.origin)
+}
+
+fn read_key_file(file: &HadoopValue) -> Result<Vec<u8>, StorageError> {
+    std::fs::read(&file.text)
+        .map_err(|error| StorageError::Unavailable(format!("cannot read {}: {error}", shown(file))))
+}
+
 fn identity_in(file: &HadoopValue) -> Result<String, StorageError> {
-    let source = format!("the key file {} from {}", file.text, file.origin);
-    let body = std::fs::read(&file.text)
-        .map_err(|error| StorageError::Unavailable(format!("cannot read {source}: {error}")))?;
+    let source = shown(file);
+    let body = read_key_file(file)?;
     let key: serde_json::Value = serde_json::from_slice(&body)
         .map_err(|error| StorageError::Invalid(format!("{source} is not JSON: {error}")))?;
     let field = |name: &str| key[name].as_str().unwrap_or_default();

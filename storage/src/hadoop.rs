@@ -47,11 +47,33 @@ impl HadoopSettings {
         }
     }
 
+    /// With the properties of `current`, if these settings have those of `original`. A table's overrides stay.
+    pub(crate) fn with_replaced(&self, original: &Self, current: &Self) -> Self {
+        let mut settings = self.clone();
+        if self.configured == original.configured {
+            settings.configured.clone_from(&current.configured);
+        }
+        settings
+    }
+
     /// Reads Hadoop's files and the process's environment.
     pub(crate) fn load(&self) -> Result<HadoopProperties, StorageError> {
-        let variables = std::env::vars_os()
-            .filter_map(|(name, value)| Some((name.into_string().ok()?, value.into_string().ok()?)));
-        self.load_with(variables.collect())
+        self.load_with(process_variables())
+    }
+
+    /// As [`Self::load`], with the keys that the process's configuration has now.
+    pub(crate) fn load_current(&self) -> Result<HadoopProperties, StorageError> {
+        self.load_current_with(process_variables())
+    }
+
+    fn load_current_with(
+        &self,
+        variables: BTreeMap<String, String>,
+    ) -> Result<HadoopProperties, StorageError> {
+        let mut properties = crate::rotation::current_hadoop(self).load_with(variables)?;
+        // The next rotation recognises the settings that the process has started with.
+        properties.settings.clone_from(self);
+        Ok(properties)
     }
 
     pub(crate) fn load_with(
@@ -61,7 +83,7 @@ impl HadoopSettings {
         let mut properties = HadoopProperties {
             directory: self.find_directory(&variables)?,
             values: BTreeMap::new(),
-            overrides: self.overrides.clone(),
+            settings: self.clone(),
             variables,
         };
         if let Some(directory) = properties.directory.clone() {
@@ -98,7 +120,7 @@ impl HadoopSettings {
 }
 
 /// The value of a property or of a variable.
-#[derive(Clone)]
+#[derive(Clone, PartialEq, Eq)]
 pub(crate) struct HadoopValue {
     pub(crate) text: String,
     /// Where it is set, for messages.
@@ -117,15 +139,21 @@ impl HadoopValue {
 }
 
 /// Hadoop's properties from all their sources, and the environment.
+#[derive(Clone, PartialEq, Eq)]
 pub(crate) struct HadoopProperties {
     /// Where the files are.
     pub(crate) directory: Option<PathBuf>,
     values: BTreeMap<String, HadoopValue>,
-    overrides: BTreeMap<String, String>,
+    settings: HadoopSettings,
     variables: BTreeMap<String, String>,
 }
 
 impl HadoopProperties {
+    /// Reads the files again, and takes the keys that the process's configuration has now.
+    pub(crate) fn reload(&self) -> Result<Self, StorageError> {
+        self.settings.load_current_with(self.variables.clone())
+    }
+
     fn insert(&mut self, name: &str, value: &str, origin: String) {
         let text = value.trim().to_owned();
         self.values.insert(name.to_owned(), HadoopValue { text, origin });
@@ -165,7 +193,7 @@ impl HadoopProperties {
     pub(crate) fn names(&self) -> impl Iterator<Item = &str> {
         self.values
             .keys()
-            .chain(self.overrides.keys())
+            .chain(self.settings.overrides.keys())
             .map(String::as_str)
     }
 
@@ -183,7 +211,7 @@ impl HadoopProperties {
         let mut names = names.iter().map(|name| name.as_ref());
         let mut overriding = names
             .clone()
-            .filter_map(|name| self.overrides.get_key_value(name));
+            .filter_map(|name| self.settings.overrides.get_key_value(name));
         if let Some((name, text)) = overriding.find(|(_, text)| !text.is_empty()) {
             let origin = format!("the option '{name}'");
             return Ok(Some(HadoopValue {
@@ -228,6 +256,13 @@ impl HadoopProperties {
         };
         self.variable(name).map(|value| value.text).or(default)
     }
+}
+
+fn process_variables() -> BTreeMap<String, String> {
+    let variables = std::env::vars_os();
+    variables
+        .filter_map(|(name, value)| Some((name.into_string().ok()?, value.into_string().ok()?)))
+        .collect()
 }
 
 fn child_text<'a>(node: Node<'a, '_>, tag: &str) -> Option<&'a str> {

@@ -5,6 +5,7 @@ mod login;
 mod open_files;
 #[cfg(test)]
 mod tests;
+mod write;
 
 pub use login::HdfsSettings;
 pub use open_files::OpenFiles;

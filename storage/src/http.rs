@@ -1,8 +1,16 @@
 //! The HTTP client setup that all object stores share.
 
+mod listing;
+mod throttling;
+
+pub(crate) use listing::SkippedKeys;
+pub use throttling::ThrottlingWait;
+
 use holdfast_common::limits;
 use holdfast_runtime::tls::client::system_roots;
-use object_store::client::{HttpClient, HttpConnector, ReqwestConnector};
+use object_store::client::{
+    HttpClient, HttpConnector, HttpError, HttpRequest, HttpResponse, HttpService, ReqwestConnector,
+};
 use object_store::{Certificate, ClientConfigKey, ClientOptions, RetryConfig};
 use rustls::RootCertStore;
 use std::sync::OnceLock;
@@ -19,9 +27,15 @@ pub fn client_options(endpoint: Option<&str>) -> ClientOptions {
         .with_allow_http(endpoint.is_some_and(|url| url.starts_with("http://")))
 }
 
-/// Builds clients with the cached [`system_roots`]. The library would read them for each client, and each subtask has one.
-#[derive(Debug)]
-pub(crate) struct StoreConnector;
+/// Builds clients that wait out [`throttling`] and filter each [`listing`]. They have the cached [`system_roots`]: the library
+/// would read them for each client, and each subtask has one.
+#[derive(Debug, Clone, Default)]
+pub(crate) struct StoreConnector {
+    pub(crate) throttling_wait: ThrottlingWait,
+    /// Whether the store accepts only one change of an object a second.
+    pub(crate) paces_changes: bool,
+    pub(crate) skipped_keys: SkippedKeys,
+}
 
 impl HttpConnector for StoreConnector {
     fn connect(&self, options: &ClientOptions) -> object_store::Result<HttpClient> {
@@ -38,11 +52,35 @@ impl HttpConnector for StoreConnector {
                 }
             }
         }
-        ReqwestConnector::default().connect(&options)
+        Ok(HttpClient::new(StoreRequests {
+            client: ReqwestConnector::default().connect(&options)?,
+            connector: self.clone(),
+        }))
     }
 }
 
-/// How a store's client repeats a request that was throttled or has failed.
+#[derive(Debug)]
+struct StoreRequests {
+    client: HttpClient,
+    connector: StoreConnector,
+}
+
+#[async_trait::async_trait]
+impl HttpService for StoreRequests {
+    async fn call(&self, request: HttpRequest) -> Result<HttpResponse, HttpError> {
+        let wait = self.connector.throttling_wait;
+        let response = match self.connector.paces_changes {
+            true => throttling::send_paced(&self.client, &request, wait).await?,
+            false => throttling::send(&self.client, &request, wait).await?,
+        };
+        match listing::is_listing(&request) && response.status().is_success() {
+            true => listing::with_valid_keys(response, &self.connector.skipped_keys).await,
+            false => Ok(response),
+        }
+    }
+}
+
+/// How a store's client repeats a request that has failed in another way than by throttling.
 pub(crate) fn retry_config() -> RetryConfig {
     RetryConfig {
         max_retries: 3,

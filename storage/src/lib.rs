@@ -1,7 +1,7 @@
 //! Snapshot storage: where checkpoints are stored, and the format of their manifests.
 //!
 //! The objects of a checkpoint are immutable, and reads verify their recorded size and checksum. This crate does not know
-//! what an object means or when it may be deleted, and it reads no clock.
+//! what an object means or when it may be deleted, and it reads no wall clock.
 
 mod addresses;
 mod artifacts;
@@ -22,6 +22,7 @@ mod marker;
 pub mod output_directory;
 mod pages;
 mod parents;
+mod rotation;
 mod s3;
 pub mod savepoint;
 mod settings;
@@ -37,6 +38,7 @@ pub use hadoop::HadoopSettings;
 pub use hdfs::{HdfsSettings, OpenFiles};
 pub use location::{ObjectLocation, check};
 pub use manifest::{MANIFEST_VERSION, manifest_decode, manifest_encode, manifest_sha256};
+pub use rotation::rotate_keys;
 pub use s3::S3Settings;
 pub use settings::StoreSettings;
 pub use store::{SnapshotStore, check_body, checksum, inline_ref, object_ref, retry_if_damaged};

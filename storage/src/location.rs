@@ -3,6 +3,7 @@
 use crate::directory::{create_dirs_durably, has_sync, sync_directory};
 use crate::error::{describe, permission};
 use crate::hdfs::HdfsTarget;
+use crate::http::{SkippedKeys, StoreConnector};
 use crate::pages::MemoryPages;
 use crate::{OpenFiles, StorageError, StoreRefusal, StoreSettings, azure, google, s3};
 use futures::StreamExt;
@@ -28,8 +29,7 @@ pub struct ObjectLocation {
     pub store: Arc<dyn ObjectStore>,
     /// The same store's multipart interface, where it has one (not local files or HDFS).
     pub multipart: Option<Arc<dyn MultipartStore>>,
-    /// The same store's listing by the beginning of a name, where it has one: names of others, which may be no paths at all,
-    /// do not come with it.
+    /// The same store's listing by the beginning of a name, where it has one.
     pub pages: Option<Arc<dyn PaginatedListStore>>,
     /// Where files show before they are complete: on HDFS.
     pub open_files: Option<Arc<dyn OpenFiles>>,
@@ -43,6 +43,7 @@ pub struct ObjectLocation {
     root: Option<PathBuf>,
     /// The store itself makes durable what it creates.
     pub(crate) is_durable: bool,
+    skipped_keys: SkippedKeys,
 }
 
 impl ObjectLocation {
@@ -85,9 +86,10 @@ impl ObjectLocation {
 
     fn on_s3(location: &Location, settings: &StoreSettings) -> Result<Self, StorageError> {
         let bucket = location.authority();
-        let (store, identity) =
-            s3::open(bucket, &settings.s3).map_err(|error| StorageError::Invalid(error.to_string()))?;
-        let mut opened = Self::of_bucket(location, store, identity)?;
+        let connector = connector(location, settings);
+        let (store, identity) = s3::open(bucket, &settings.s3, &connector)
+            .map_err(|error| StorageError::Invalid(error.to_string()))?;
+        let mut opened = Self::of_bucket(location, store, identity, connector)?;
         // Directory buckets, whose names end like this, list whole directories only.
         opened.pages.take_if(|_| bucket.ends_with("--x-s3"));
         Ok(opened)
@@ -104,13 +106,15 @@ impl ObjectLocation {
     }
 
     fn on_azure(location: &Location, settings: &StoreSettings) -> Result<Self, StorageError> {
-        let (store, identity) = azure::open(location, &settings.hadoop.load()?)?;
-        Self::of_bucket(location, store, identity)
+        let connector = connector(location, settings);
+        let (store, identity) = azure::open(location, &settings.hadoop.load_current()?, &connector)?;
+        Self::of_bucket(location, store, identity, connector)
     }
 
     fn on_google(location: &Location, settings: &StoreSettings) -> Result<Self, StorageError> {
-        let (store, identity) = google::open(location, &settings.hadoop.load()?)?;
-        Self::of_bucket(location, store, identity)
+        let connector = connector(location, settings);
+        let (store, identity) = google::open(location, &settings.hadoop.load_current()?, &connector)?;
+        Self::of_bucket(location, store, identity, connector)
     }
 
     fn of_store(
@@ -129,6 +133,7 @@ impl ObjectLocation {
             identity,
             root: None,
             is_durable: true,
+            skipped_keys: SkippedKeys::default(),
         })
     }
 
@@ -136,12 +141,22 @@ impl ObjectLocation {
         location: &Location,
         store: impl ObjectStore + MultipartStore + PaginatedListStore,
         identity: String,
+        connector: StoreConnector,
     ) -> Result<Self, StorageError> {
         let store = Arc::new(store);
         let mut opened = Self::of_store(location, store.clone(), identity)?;
         opened.multipart = Some(store.clone());
         opened.pages = Some(store);
+        opened.skipped_keys = connector.skipped_keys;
         Ok(opened)
+    }
+
+    /// The keys that listings have left out because they are no paths, such as `a//b`, relative to this location.
+    #[must_use]
+    pub fn skipped_keys(&self) -> Vec<String> {
+        let prefix = format!("{}/", self.prefix);
+        let relative = |key: &String| key.strip_prefix(&prefix).unwrap_or(key).to_owned();
+        self.skipped_keys.lock().iter().map(relative).collect()
     }
 
     /// Whether `rename_if_not_exists` is one atomic step that copies nothing. Each store has this, or [`Self::multipart`].
@@ -279,6 +294,14 @@ impl ObjectLocation {
     }
 }
 
+fn connector(location: &Location, settings: &StoreSettings) -> StoreConnector {
+    StoreConnector {
+        throttling_wait: settings.throttling_wait,
+        paces_changes: location.kind() == StoreKind::Google,
+        skipped_keys: SkippedKeys::default(),
+    }
+}
+
 fn parse_path(path: &str) -> Result<Path, StorageError> {
     Path::parse(path).map_err(|e| StorageError::Invalid(format!("invalid object path '{path}': {e}")))
 }
@@ -308,6 +331,7 @@ fn local(location: &Location) -> Result<ObjectLocation, StorageError> {
         identity: "the user who runs this process".to_owned(),
         root: Some(PathBuf::from(path)),
         is_durable,
+        skipped_keys: SkippedKeys::default(),
     })
 }
 

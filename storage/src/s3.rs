@@ -5,11 +5,11 @@ mod settings;
 
 pub use settings::S3Settings;
 
-use crate::http::{self, install_tls};
-use holdfast_aws::{AwsCredentials, AwsEnvironment, AwsError, AwsSource};
+use crate::http::{self, StoreConnector, install_tls};
+use holdfast_aws::{AwsEnvironment, AwsError, AwsSource};
 use object_store::ClientConfigKey as Client;
 use object_store::aws::{AmazonS3, AmazonS3Builder, AmazonS3ConfigKey as Key, S3ConditionalPut};
-use requests::BucketAccess;
+use requests::{BucketAccess, BucketLogin};
 use reqwest::Url;
 use std::net::IpAddr;
 use std::sync::Arc;
@@ -79,7 +79,11 @@ fn is_applicable(key: Key, s3: &S3Settings) -> bool {
 ///
 /// # Errors
 /// What does not fit together.
-pub(crate) fn open(bucket: &str, s3: &S3Settings) -> Result<(AmazonS3, String), S3ConfigError> {
+pub(crate) fn open(
+    bucket: &str,
+    s3: &S3Settings,
+    connector: &StoreConnector,
+) -> Result<(AmazonS3, String), S3ConfigError> {
     install_tls();
     let s3 = s3.buckets.get(bucket).unwrap_or(s3);
     let environment = AwsEnvironment::of_process();
@@ -89,7 +93,7 @@ pub(crate) fn open(bucket: &str, s3: &S3Settings) -> Result<(AmazonS3, String), 
         (None, AwsSource::Keys(keys)) => keys.to_string(),
         (None, _) => "the default AWS credentials".to_owned(),
     };
-    let builder = builder(bucket, s3, &environment)?;
+    let builder = builder(bucket, s3, &environment, connector)?;
     if let Ok(store) = builder.clone().build() {
         return Ok((store, identity));
     }
@@ -119,6 +123,7 @@ fn builder(
     bucket: &str,
     s3: &S3Settings,
     environment: &AwsEnvironment,
+    connector: &StoreConnector,
 ) -> Result<AmazonS3Builder, S3ConfigError> {
     let aws = environment.iter().filter(|(name, _)| name.starts_with("AWS_"));
     let given: Vec<(Key, String)> = aws
@@ -154,7 +159,8 @@ fn builder(
         .or(environment.region())
         .unwrap_or("us-east-1");
     let access = BucketAccess {
-        credentials: AwsCredentials::shared(&s3.login(environment)?),
+        login: BucketLogin::new(s3.login(environment)?),
+        connector: connector.clone(),
         region: region.to_owned(),
         region_url: region_url(bucket, endpoint.as_deref(), is_hosted, region),
     };

@@ -1,5 +1,6 @@
 //! What a process's configuration says about all stores.
 
+use crate::http::ThrottlingWait;
 use crate::{HadoopSettings, HdfsSettings, S3Settings};
 use holdfast_common::config::{ConfigError, Configuration};
 
@@ -12,6 +13,8 @@ pub struct StoreSettings {
     pub hadoop: HadoopSettings,
     /// For `hdfs://`.
     pub hdfs: HdfsSettings,
+    /// For object stores. No key sets it.
+    pub throttling_wait: ThrottlingWait,
 }
 
 impl StoreSettings {
@@ -24,7 +27,17 @@ impl StoreSettings {
             s3: S3Settings::from_config(config)?,
             hadoop: HadoopSettings::from_config(config)?,
             hdfs: HdfsSettings::from_config(config)?,
+            throttling_wait: ThrottlingWait::Brief,
         })
+    }
+
+    /// The same with [`ThrottlingWait::Long`].
+    #[must_use]
+    pub fn waiting_out_throttling(&self) -> Self {
+        Self {
+            throttling_wait: ThrottlingWait::Long,
+            ..self.clone()
+        }
     }
 
     /// The same with the options of a table or a catalog on top. They have Hadoop's names; all other options are skipped.

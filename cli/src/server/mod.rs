@@ -2,6 +2,7 @@
 //! their own crates.
 
 mod address_discovery;
+mod key_rotation;
 mod yarn;
 
 use crate::args::{CoordinatorArgs, ProcessArgs};
@@ -48,6 +49,7 @@ pub fn coordinator(args: &CoordinatorArgs) -> Result<Exit, CliError> {
         ));
         holdfast_raft::delay_syncs_by(file.clone());
     }
+    key_rotation::watch(&args.process)?;
     run(ServerRole::Coordinator, &loaded, &warnings)
 }
 
@@ -56,11 +58,9 @@ pub fn coordinator(args: &CoordinatorArgs) -> Result<Exit, CliError> {
 /// # Errors
 /// See [`crate::exit`].
 pub fn worker(args: &ProcessArgs) -> Result<Exit, CliError> {
-    run(
-        ServerRole::Worker,
-        &config::load(args.config.as_deref(), &args.define)?,
-        &[],
-    )
+    let loaded = config::load(args.config.as_deref(), &args.define)?;
+    key_rotation::watch(args)?;
+    run(ServerRole::Worker, &loaded, &[])
 }
 
 /// Logs the warnings about the settings, and runs until SIGTERM or SIGINT.

@@ -73,7 +73,7 @@ fn rpc_port_warning(config: &Configuration) -> Option<String> {
 }
 
 /// What the file, the environment and the flags say, not checked yet.
-pub(super) fn sources(file: Option<&Path>, flags: &[String]) -> Result<ParsedFile, CliError> {
+pub(crate) fn sources(file: Option<&Path>, flags: &[String]) -> Result<ParsedFile, CliError> {
     let ParsedFile {
         mut entries,
         mut errors,

@@ -13,7 +13,7 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 /// How long keys without an expiry are kept. Another program may replace them in their file.
-const REREAD_MS: u64 = 60_000;
+const REREAD_MS: u64 = 5000;
 /// How long after a failed renewal the next one is due.
 const RENEWAL_RETRY_MS: u64 = 10_000;
 /// While there are no valid keys, an issuer that is unavailable is asked again after each of these delays.

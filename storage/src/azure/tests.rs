@@ -136,7 +136,11 @@ async fn a_refused_login_names_the_client_and_is_retried() {
 fn the_most_specific_credential_applies() {
     let identity = |keys: &[&str], variables: &[(&str, &str)]| {
         let keys: Vec<(&str, &str)> = keys.iter().map(|key| (*key, SECRET)).collect();
-        let opened = open(&Location::parse(URL).unwrap(), &properties(&keys, variables));
+        let opened = open(
+            &Location::parse(URL).unwrap(),
+            &properties(&keys, variables),
+            &Default::default(),
+        );
         opened.map(|(_, identity)| identity)
     };
     let of_account = "fs.azure.account.key.a.blob.core.windows.net";

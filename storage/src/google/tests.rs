@@ -8,7 +8,7 @@ const FLINK_KEY: &str = "gs.auth.service.account.json.keyfile";
 
 fn identity(keys: &[(&str, &str)], variables: &[(&str, &str)]) -> Result<String, StorageError> {
     let location = Location::parse("gs://b/p").unwrap();
-    open(&location, &properties(keys, variables)).map(|(_, identity)| identity)
+    open(&location, &properties(keys, variables), &Default::default()).map(|(_, identity)| identity)
 }
 
 #[test]

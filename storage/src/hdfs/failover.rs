@@ -4,6 +4,7 @@
 //! would wait for ever for a NameNode that is frozen, or whose machine is lost. This store watches its client, and replaces it
 //! by one that begins with the active NameNode. Calls that are under way then end by their callers' deadlines.
 
+use super::write::{self, HdfsUpload};
 use super::{ATTEMPTS_KEY, HdfsTarget, OpenFiles, open_files, runtime};
 use futures::FutureExt;
 use futures::stream::BoxStream;
@@ -11,7 +12,7 @@ use hdfs_native::{Client, HdfsError};
 use hdfs_native_object_store::HdfsObjectStore;
 use object_store::path::Path;
 use object_store::{
-    CopyOptions, GetOptions, GetResult, ListResult, MultipartUpload, ObjectMeta, ObjectStore,
+    CopyOptions, GetOptions, GetResult, ListResult, MultipartUpload, ObjectMeta, ObjectStore, PutMode,
     PutMultipartOptions, PutOptions, PutPayload, PutResult, RenameOptions, Result,
 };
 use std::fmt;
@@ -140,15 +141,20 @@ impl OpenFiles for HdfsStore {
 #[async_trait::async_trait]
 impl ObjectStore for HdfsStore {
     async fn put_opts(&self, path: &Path, payload: PutPayload, options: PutOptions) -> Result<PutResult> {
-        self.objects().put_opts(path, payload, options).await
+        match options.mode {
+            PutMode::Create => write::put(&self.use_client(), path, payload.as_ref(), false).await,
+            PutMode::Overwrite => write::put(&self.use_client(), path, payload.as_ref(), true).await,
+            // The adapter refuses it.
+            PutMode::Update(_) => self.objects().put_opts(path, payload, options).await,
+        }
     }
 
     async fn put_multipart_opts(
         &self,
         path: &Path,
-        options: PutMultipartOptions,
+        _: PutMultipartOptions,
     ) -> Result<Box<dyn MultipartUpload>> {
-        self.objects().put_multipart_opts(path, options).await
+        Ok(Box::new(HdfsUpload::new(self.use_client(), path.clone())))
     }
 
     async fn get_opts(&self, path: &Path, options: GetOptions) -> Result<GetResult> {

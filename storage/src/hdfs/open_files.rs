@@ -74,7 +74,7 @@ pub(super) async fn get(client: Client, path: &Path, options: GetOptions) -> Res
     Ok(result)
 }
 
-fn failed(source: impl Into<Box<dyn std::error::Error + Send + Sync>>) -> Error {
+pub(super) fn failed(source: impl Into<Box<dyn std::error::Error + Send + Sync>>) -> Error {
     Error::Generic {
         store: "HDFS",
         source: source.into(),

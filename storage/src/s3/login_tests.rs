@@ -1,11 +1,11 @@
 //! Roles, keys for one bucket, regions and refusals. One server on loopback plays S3 and STS.
 #![allow(clippy::unwrap_used)]
 
-use super::requests::{BucketAccess, host_in_region};
+use super::requests::{BucketAccess, BucketLogin, host_in_region};
 use super::{S3Settings, builder, region_url};
 use crate::SnapshotStore;
 use bytes::Bytes;
-use holdfast_aws::{AwsCredentials, AwsEnvironment};
+use holdfast_aws::AwsEnvironment;
 use holdfast_common::config::Configuration;
 use object_store::ObjectStoreExt;
 use object_store::path::Path;
@@ -117,11 +117,12 @@ async fn a_bucket_is_asked_once_for_its_region_and_requests_are_signed_for_it() 
     let s3 = S3Settings::from_config(&config(&url, &[])).unwrap();
     let environment = AwsEnvironment::default();
     let access = BucketAccess {
-        credentials: AwsCredentials::shared(&s3.login(&environment).unwrap()),
+        login: BucketLogin::new(s3.login(&environment).unwrap()),
+        connector: Default::default(),
         region: "us-east-1".to_owned(),
         region_url: Some(format!("{url}/b")),
     };
-    let store = builder("b", &s3, &environment)
+    let store = builder("b", &s3, &environment, &Default::default())
         .unwrap()
         .with_http_connector(access)
         .build()

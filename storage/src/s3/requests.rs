@@ -3,8 +3,10 @@
 //!
 //! The library fixes a client's region when the client is built, which must not wait for the network.
 
+use crate::http::StoreConnector;
+use crate::rotation::newer_s3_keys;
 use async_trait::async_trait;
-use holdfast_aws::{AwsCredentials, SigV4, is_region, xml_text};
+use holdfast_aws::{AwsCredentials, AwsLogin, AwsSource, SigV4, is_region, xml_text};
 use holdfast_common::clock::{Clock, SystemClock};
 use object_store::aws::AwsCredential;
 use object_store::client::{
@@ -16,10 +18,38 @@ use reqwest::header::AUTHORIZATION;
 use reqwest::{Method, StatusCode, Url};
 use std::sync::{Arc, OnceLock};
 
-/// The login to one bucket.
+/// The login with which a bucket was opened.
+#[derive(Debug, Clone)]
+pub(super) struct BucketLogin {
+    login: AwsLogin,
+    credentials: Arc<AwsCredentials>,
+}
+
+impl BucketLogin {
+    pub(super) fn new(login: AwsLogin) -> Self {
+        let credentials = AwsCredentials::shared(&login);
+        Self { login, credentials }
+    }
+
+    /// Those of the keys that the process's configuration has now.
+    fn credentials(&self) -> Arc<AwsCredentials> {
+        if let AwsSource::Keys(keys) = &self.login.source
+            && let Some(keys) = newer_s3_keys(keys)
+        {
+            return AwsCredentials::shared(&AwsLogin {
+                source: AwsSource::Keys(keys),
+                ..self.login.clone()
+            });
+        }
+        Arc::clone(&self.credentials)
+    }
+}
+
+/// How one bucket is reached.
 #[derive(Debug, Clone)]
 pub(super) struct BucketAccess {
-    pub credentials: Arc<AwsCredentials>,
+    pub login: BucketLogin,
+    pub connector: StoreConnector,
     /// The region for which the library signs.
     pub region: String,
     /// The bucket's URL, if it is to be asked for its own region.
@@ -31,7 +61,7 @@ impl CredentialProvider for BucketAccess {
     type Credential = AwsCredential;
 
     async fn get_credential(&self) -> object_store::Result<Arc<AwsCredential>> {
-        let identity = self.credentials.identity().await;
+        let identity = self.login.credentials().identity().await;
         let identity = identity.map_err(|error| object_store::Error::Generic {
             store: "S3",
             source: Box::new(error),
@@ -48,7 +78,7 @@ impl HttpConnector for BucketAccess {
     fn connect(&self, options: &ClientOptions) -> object_store::Result<HttpClient> {
         Ok(HttpClient::new(BucketRequests {
             access: self.clone(),
-            client: crate::http::StoreConnector.connect(options)?,
+            client: self.connector.connect(options)?,
             other_region: OnceLock::new(),
         }))
     }
@@ -114,7 +144,13 @@ impl BucketRequests {
         if !is_signed {
             return Ok(());
         }
-        let identity = self.access.credentials.identity().await.map_err(unsendable)?;
+        let identity = self
+            .access
+            .login
+            .credentials()
+            .identity()
+            .await
+            .map_err(unsendable)?;
         let signer = SigV4 {
             keys: &identity.keys,
             region,
@@ -138,7 +174,7 @@ impl BucketRequests {
             StatusCode::FORBIDDEN => body.is_empty() || !code.is_empty(),
             _ => code.contains("Token"),
         };
-        if is_of_login && let Ok(identity) = self.access.credentials.identity().await {
+        if is_of_login && let Ok(identity) = self.access.login.credentials().identity().await {
             let message = xml_text(&text, "Message").unwrap_or_else(|| parts.status.to_string());
             let message = identity.keys.explain_refusal(&message).replace('<', "&lt;");
             let explained = format!("<Error><Code>{code}</Code><Message>{message}</Message></Error>");

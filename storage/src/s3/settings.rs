@@ -156,7 +156,7 @@ impl S3Settings {
     }
 
     /// One half of an access key may be in the environment. A token is never taken from there for configured keys.
-    pub(super) fn login(&self, environment: &AwsEnvironment) -> Result<AwsLogin, AwsError> {
+    pub(crate) fn login(&self, environment: &AwsEnvironment) -> Result<AwsLogin, AwsError> {
         let mut keys = None;
         if self.access_key.is_some() || self.secret_key.is_some() || self.session_token.is_some() {
             keys = AwsKeys::from_parts(

@@ -75,7 +75,10 @@ async fn asked(pairs: &[(&str, &str)], variables: &[(&str, &str)], seen: &Seen) 
     install_tls();
     let s3 = S3Settings::from_config(&settings(pairs)).unwrap();
     let environment: AwsEnvironment = variables.iter().copied().collect();
-    let store = builder("mybucket", &s3, &environment).unwrap().build().unwrap();
+    let store = builder("mybucket", &s3, &environment, &Default::default())
+        .unwrap()
+        .build()
+        .unwrap();
     store
         .put(&Path::from("chk/x"), Bytes::from_static(b"1").into())
         .await
@@ -141,7 +144,7 @@ fn keys_of_one_source_are_not_mixed_with_a_token_of_another() {
             (keys.id.as_str(), keys.secret.as_str(), keys.token.as_deref()),
             ("k", expected, None)
         );
-        let region = builder("b", &s3, &environment)
+        let region = builder("b", &s3, &environment, &Default::default())
             .unwrap()
             .get_config_value(&Key::Region);
         assert_eq!(region.as_deref(), Some("eu-1"));

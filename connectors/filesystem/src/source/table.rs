@@ -84,7 +84,11 @@ impl FileSource {
             TablePath::Remote(location) => (
                 // As the table spells it, since patterns and `file.path` have it.
                 PathBuf::from(path.trim().trim_end_matches('/')),
-                Some(crate::path::open(&options, &location, stores)?),
+                Some(crate::path::open(
+                    &options,
+                    &location,
+                    &stores.waiting_out_throttling(),
+                )?),
             ),
         };
         Ok(Self {

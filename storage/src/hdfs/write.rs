@@ -1,0 +1,330 @@
+//! Writes files although a DataNode is lost.
+//!
+//! A NameNode hands out a lost DataNode for ten minutes. Hadoop's client then abandons the block and excludes the node; the
+//! library can do neither. So a file is begun again until it gets a pipeline that works, with one replica fewer, because a
+//! cluster may have no other node. The closed file gets its replication back, and the NameNode adds the missing replica.
+//!
+//! As in the library's adapter, a file is written as `.<name>.tmp.<n>`, and renamed when it is closed.
+
+use super::open_files::failed;
+use super::runtime;
+use bytes::Bytes;
+use futures::stream::FuturesUnordered;
+use futures::{FutureExt, StreamExt};
+use hdfs_native::file::FileWriter;
+use hdfs_native::{Client, HdfsError, WriteOptions};
+use object_store::path::Path;
+use object_store::{Error, MultipartUpload, PutPayload, PutResult, Result, UploadPart};
+use std::collections::VecDeque;
+use std::hash::{BuildHasher, RandomState};
+use std::sync::{Arc, Mutex, OnceLock, PoisonError};
+use std::time::Duration;
+
+/// With one of three DataNodes lost, a third of the tries succeed, and all of these fail for about one file in 300,000.
+const TRIES_MAX: u32 = 32;
+/// A lost machine does not refuse connections. Tries that take longer than this, and the time for their bytes, are joined by further ones.
+const STALL_TIME: Duration = Duration::from_secs(3);
+const STALL_BYTES_PER_SECOND: u64 = 4 << 20;
+const TRIES_PER_STALL: u32 = 2;
+/// An upload keeps its first bytes for further tries. The library queues less, so a pipeline that has taken them works.
+const HEAD_BYTES: usize = 16 << 20;
+/// Each block gets a new pipeline, so a further try makes its blocks large enough for the file. An upload's size is not known:
+/// this is twice the default size of a sink's files.
+const UPLOAD_BLOCK_BYTES: u64 = 256 << 20;
+
+/// A file under its temporary name. Dropping it deletes the file.
+struct TemporaryFile {
+    client: Client,
+    /// Empty once the file has its final name.
+    path: String,
+    /// The replication to set, if the file is written with less.
+    replication: Option<u32>,
+}
+
+impl Drop for TemporaryFile {
+    fn drop(&mut self) {
+        let (client, path) = (self.client.clone(), std::mem::take(&mut self.path));
+        if !path.is_empty()
+            && let Ok(runtime) = runtime()
+        {
+            // A file that stays is removed with the other leftovers of its job.
+            runtime.spawn(async move { client.delete(&path, false).await });
+        }
+    }
+}
+
+impl TemporaryFile {
+    async fn rename(mut self, target: &Path, overwrites: bool) -> Result<PutResult, HdfsError> {
+        if let Some(replication) = self.replication {
+            self.client.set_replication(&self.path, replication).await?;
+        }
+        self.client
+            .rename(&self.path, &format!("/{target}"), overwrites)
+            .await?;
+        self.path.clear();
+        Ok(PutResult {
+            e_tag: None,
+            version: None,
+            extensions: Default::default(),
+        })
+    }
+}
+
+/// The tries to write the beginning of a file, or all of it.
+struct PipelineSearch<'a> {
+    client: &'a Client,
+    target: &'a Path,
+    bytes: &'a [Bytes],
+    is_whole: bool,
+    /// The replication and the block size that the NameNode has given to the first try.
+    defaults: OnceLock<(u32, u64)>,
+}
+
+impl<'a> PipelineSearch<'a> {
+    fn new(client: &'a Client, target: &'a Path, bytes: &'a [Bytes], is_whole: bool) -> Self {
+        Self {
+            client,
+            target,
+            bytes,
+            is_whole,
+            defaults: OnceLock::new(),
+        }
+    }
+
+    fn size(&self) -> u64 {
+        self.bytes.iter().map(|bytes| bytes.len() as u64).sum()
+    }
+
+    /// Returns the first try that succeeds. A slow try is not cancelled, because all of HDFS may be slow.
+    async fn run(&self) -> Result<(TemporaryFile, FileWriter), HdfsError> {
+        let stall_time = STALL_TIME + Duration::from_secs(self.size() / STALL_BYTES_PER_SECOND);
+        let first_path = self.temporary_path();
+        let mut running = FuturesUnordered::new();
+        running.push(self.try_once(first_path.clone()));
+        let mut tries = 1;
+        loop {
+            let stall = async {
+                tokio::time::sleep(stall_time).await;
+                self.read_defaults(&first_path).await
+            };
+            let further = tokio::select! {
+                Some(outcome) = running.next() => match outcome {
+                    Ok(written) => return Ok(written),
+                    Err(error) if tries == TRIES_MAX && running.is_empty() => return Err(error),
+                    Err(error) if !is_of_pipeline(&error) || self.defaults.get().is_none() => return Err(error),
+                    Err(_) => 1,
+                },
+                // Without the first file, it is the NameNode that does not answer.
+                has_file = stall => if has_file { TRIES_PER_STALL } else { 0 },
+            };
+            for _ in 0..further.min(TRIES_MAX - tries) {
+                running.push(self.try_once(self.temporary_path()));
+                tries += 1;
+            }
+        }
+    }
+
+    /// No other writer has the name, so that deleting the file later harms none.
+    fn temporary_path(&self) -> String {
+        let target = format!("/{}", self.target);
+        let (directory, name) = target.rsplit_once('/').unwrap_or_default();
+        let number = 1 + (RandomState::new().hash_one(std::process::id()) >> 34);
+        format!("{directory}/.{name}.tmp.{number}")
+    }
+
+    /// Returns whether [`Self::defaults`] are known.
+    async fn read_defaults(&self, first_path: &str) -> bool {
+        if self.defaults.get().is_none()
+            && let Ok(status) = self.client.get_file_info(first_path).await
+        {
+            let found = (status.replication.unwrap_or(0), status.blocksize.unwrap_or(0));
+            self.defaults.get_or_init(|| found);
+        }
+        self.defaults.get().is_some()
+    }
+
+    async fn try_once(&self, path: String) -> Result<(TemporaryFile, FileWriter), HdfsError> {
+        let (mut options, mut replication) = (WriteOptions::default(), None);
+        if let Some(&(replicas, block_bytes)) = self.defaults.get() {
+            let file_bytes = if self.is_whole {
+                self.size()
+            } else {
+                UPLOAD_BLOCK_BYTES
+            };
+            options.block_size = (block_bytes > 0 && file_bytes > block_bytes)
+                .then(|| file_bytes.next_multiple_of(block_bytes));
+            replication = (replicas > 1).then_some(replicas);
+            options.replication = replication.map(|replicas| replicas - 1);
+        }
+        let mut writer = self.client.create(&path, options).await?;
+        let file = TemporaryFile {
+            client: self.client.clone(),
+            path,
+            replication,
+        };
+        let mut written = write_all(&mut writer, self.bytes).await;
+        if written.is_ok() && self.is_whole {
+            written = writer.close().await;
+        }
+        if written.as_ref().is_err_and(is_of_pipeline) {
+            self.read_defaults(&file.path).await;
+        }
+        written.map(|()| (file, writer))
+    }
+}
+
+/// Whether an error may be a DataNode's. A NameNode's refusals have other kinds.
+fn is_of_pipeline(error: &HdfsError) -> bool {
+    matches!(error, HdfsError::IOError(_) | HdfsError::DataTransferError(_))
+}
+
+fn write_error(target: &Path, error: HdfsError) -> Error {
+    match error {
+        HdfsError::AlreadyExists(_) => Error::AlreadyExists {
+            path: target.to_string(),
+            source: Box::new(error),
+        },
+        _ => failed(error),
+    }
+}
+
+async fn write_all(writer: &mut FileWriter, chunks: &[Bytes]) -> Result<(), HdfsError> {
+    for bytes in chunks {
+        writer.write_bytes(bytes.clone()).await?;
+    }
+    Ok(())
+}
+
+/// Writes a whole file. The result has no entity tag.
+pub(super) async fn put(
+    client: &Client,
+    target: &Path,
+    bytes: &[Bytes],
+    overwrites: bool,
+) -> Result<PutResult> {
+    let put = async {
+        let path = format!("/{target}");
+        // The rename decides. This check only avoids a needless write.
+        if !overwrites && client.get_file_info(&path).await.is_ok() {
+            return Err(HdfsError::AlreadyExists(path));
+        }
+        let search = PipelineSearch::new(client, target, bytes, true);
+        let (file, _) = search.run().await?;
+        file.rename(target, overwrites).await
+    };
+    put.await.map_err(|error| write_error(target, error))
+}
+
+enum UploadState {
+    /// The bytes so far, fewer than [`HEAD_BYTES`].
+    Collecting(Vec<Bytes>),
+    Writing(TemporaryFile, Box<FileWriter>),
+    /// Completed, aborted or failed.
+    Ended,
+}
+
+struct SharedUpload {
+    client: Client,
+    target: Path,
+    /// The parts in the order of their calls, which need not be the order in which their futures run.
+    queued: Mutex<VecDeque<PutPayload>>,
+    state: tokio::sync::Mutex<UploadState>,
+}
+
+impl SharedUpload {
+    fn next_part(&self) -> Option<PutPayload> {
+        self.queued
+            .lock()
+            .unwrap_or_else(PoisonError::into_inner)
+            .pop_front()
+    }
+
+    /// An error or a cancellation leaves the upload ended, since a part may be written in part.
+    async fn write_queued(&self) -> Result<()> {
+        let error = |error| write_error(&self.target, error);
+        let mut state = self.state.lock().await;
+        while let Some(part) = self.next_part() {
+            let next = match std::mem::replace(&mut *state, UploadState::Ended) {
+                UploadState::Collecting(mut head) => {
+                    head.extend(part);
+                    if head.iter().map(Bytes::len).sum::<usize>() < HEAD_BYTES {
+                        UploadState::Collecting(head)
+                    } else {
+                        let search = PipelineSearch::new(&self.client, &self.target, &head, false);
+                        let (file, writer) = search.run().await.map_err(error)?;
+                        UploadState::Writing(file, Box::new(writer))
+                    }
+                }
+                UploadState::Writing(file, mut writer) => {
+                    write_all(&mut writer, part.as_ref()).await.map_err(error)?;
+                    UploadState::Writing(file, writer)
+                }
+                UploadState::Ended => return Err(failed(ENDED)),
+            };
+            *state = next;
+        }
+        Ok(())
+    }
+
+    async fn end(&self) -> UploadState {
+        std::mem::replace(&mut *self.state.lock().await, UploadState::Ended)
+    }
+}
+
+const ENDED: &str = "the upload has already failed or ended";
+
+/// A file that is written in parts.
+pub(super) struct HdfsUpload(Arc<SharedUpload>);
+
+impl HdfsUpload {
+    pub(super) fn new(client: Client, target: Path) -> Self {
+        Self(Arc::new(SharedUpload {
+            client,
+            target,
+            queued: Mutex::default(),
+            state: tokio::sync::Mutex::new(UploadState::Collecting(Vec::new())),
+        }))
+    }
+}
+
+impl std::fmt::Debug for HdfsUpload {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.debug_tuple("HdfsUpload").field(&self.0.target).finish()
+    }
+}
+
+#[async_trait::async_trait]
+impl MultipartUpload for HdfsUpload {
+    fn put_part(&mut self, part: PutPayload) -> UploadPart {
+        let upload = Arc::clone(&self.0);
+        upload
+            .queued
+            .lock()
+            .unwrap_or_else(PoisonError::into_inner)
+            .push_back(part);
+        async move { upload.write_queued().await }.boxed()
+    }
+
+    async fn complete(&mut self) -> Result<PutResult> {
+        let upload = &*self.0;
+        let error = |error| write_error(&upload.target, error);
+        upload.write_queued().await?;
+        match upload.end().await {
+            UploadState::Collecting(bytes) => put(&upload.client, &upload.target, &bytes, true).await,
+            UploadState::Writing(file, mut writer) => {
+                writer.close().await.map_err(error)?;
+                file.rename(&upload.target, true).await.map_err(error)
+            }
+            UploadState::Ended => Err(failed(ENDED)),
+        }
+    }
+
+    async fn abort(&mut self) -> Result<()> {
+        if let UploadState::Writing(mut file, _) = self.0.end().await {
+            let path = std::mem::take(&mut file.path);
+            let deleted = self.0.client.delete(&path, false).await;
+            deleted.map_err(|error| write_error(&self.0.target, error))?;
+        }
+        Ok(())
+    }
+}
