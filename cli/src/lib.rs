@@ -4,10 +4,12 @@
 //! `args`, `error`.
 
 /// `eprintln!` that ignores a closed standard error. A panic would end the supervisor, and leave its cluster unsupervised.
+/// In a server, the line goes through the log's queue.
 macro_rules! notify {
     ($($text:tt)*) => {{
         use std::io::Write;
-        let _ = writeln!(std::io::stderr(), $($text)*);
+        let line = format!($($text)*) + "\n";
+        let _ = holdfast_runtime::log_queue::QueuedStderr.write_all(line.as_bytes());
     }};
 }
 
@@ -57,13 +59,15 @@ pub fn main() -> ExitCode {
         }
         command => with_runtime(command),
     };
-    match outcome {
+    let code = match outcome {
         Ok(exit) => exit.into(),
         Err(failure) => {
             notify!("holdfast: {}", failure.message);
             failure.exit.into()
         }
-    }
+    };
+    holdfast_runtime::log_queue::flush();
+    code
 }
 
 /// The commands of a client and of the supervisor: one thread is enough.

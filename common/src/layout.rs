@@ -11,6 +11,7 @@
 //! <root>/<cluster>/artifacts/<sha256>.retired-<n>                                    an unused one, before it is deleted
 //! <root>/<cluster>/artifacts/<sha256>.backup-<position>                              says that a backup needs it
 //! <root>/<cluster>/probe                                                             written by workers that probe their access
+//! <root>/<cluster>/probe-<coordinator>                                               the same for a coordinator
 //! <root>/<cluster>/check/object                                                      tests a new storage, and is deleted again
 //! <root>/<cluster>/mark                                                              says that this is the cluster's storage
 //! <root>/addresses/<cluster's name>/<host>                                           where a coordinator has last started
@@ -97,6 +98,12 @@ pub fn parse_record(path: &str) -> Option<(JobId, u64)> {
 #[must_use]
 pub fn probe(cluster: ClusterId) -> String {
     format!("{cluster}/probe")
+}
+
+/// The object that a coordinator writes to show that it can. Each has its own, because stores limit the writes to one object.
+#[must_use]
+pub fn coordinator_probe(cluster: ClusterId, node: crate::NodeId) -> String {
+    format!("{cluster}/probe-{node}")
 }
 
 /// The backups that the leader stores.

@@ -200,7 +200,7 @@ pub const HANDSHAKES_MAX: usize = 512;
 /// Time from accepting a connection to the end of its TLS handshake.
 pub const HANDSHAKE_DEADLINE: Duration = Duration::from_secs(10);
 /// How long before a certificate expires people are warned.
-pub const CERTIFICATE_EXPIRY_WARNING: Duration = Duration::from_secs(14 * 24 * 60 * 60);
+pub const CERTIFICATE_EXPIRY_WARNING: Duration = Duration::from_secs(30 * 24 * 60 * 60);
 /// Planned job graphs that a process keeps: a list of jobs wants all of them at once, every second, and each
 /// takes milliseconds to make and some tens of kilobytes to keep.
 pub const PLANS_KEPT_MAX: usize = 2 * ENDED_JOBS_MAX + LAST_JOBS_MAX;

@@ -167,7 +167,9 @@ impl Control for ControlService {
             ));
         };
         let active = self.hub.active.borrow().clone();
-        let Some(active) = active else {
+        // Services that are stalled stay active after consensus has handed over.
+        let is_deposed = (self.hub.log.get()).is_some_and(|log| !log.watch_leadership().borrow().is_leader);
+        let Some(active) = active.filter(|_| !is_deposed) else {
             return Ok(one(Body::NotLeader(self.hub.not_leader())));
         };
         // After a takeover, workers come with the lost cluster's id or with the one that this cluster was founded with.

@@ -13,6 +13,7 @@ pub mod recovery;
 pub mod results;
 mod run;
 mod storage;
+mod storage_watch;
 pub mod timeline;
 mod warnings;
 

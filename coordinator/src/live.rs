@@ -69,6 +69,10 @@ pub struct WorkerHardware {
     pub cpu_time_ms: u64,
     /// How far its machine's clock is ahead of the coordinators', or behind if negative; 0 while they agree.
     pub clock_offset_ms: i64,
+    /// When its certificate expires; `None` without TLS.
+    pub certificate_expires_ms: Option<UnixMillis>,
+    /// The log lines that it has dropped since its standard error last caught up.
+    pub log_lines_dropped: u64,
 }
 
 /// A job's attempt as its workers report it.

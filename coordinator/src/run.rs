@@ -15,6 +15,7 @@ use crate::recovery::periodic_backup::{self, BackupSettings};
 use crate::recovery::stale_log::{StaleLogCheck, earlier_verdict};
 use crate::results::ResultRelay;
 use crate::storage::LateStorage;
+use crate::storage_watch::watch_storage;
 use crate::timeline::SharedEventCollector;
 use futures::future::LocalBoxFuture;
 use holdfast_common::Incarnation;
@@ -205,6 +206,7 @@ async fn run_until(
         notice = stale_log.noticed() => Err(CoordinatorError::StaleLog(notice)),
         error = zookeeper.failure() => Err(error.into()),
         never = periodic_backup::run(snapshots.as_ref(), &handle, settings.backups, backup_failures) => match never {},
+        never = watch_storage(&snapshots, &handle) => match never {},
         never = warm_plans(&handle, &planner) => match never {},
         never = watch_clock(&handle, clock, incarnation) => match never {},
     };

@@ -3,18 +3,23 @@
 
 use crate::leader::ports::Snapshots;
 use crate::recovery::stale_log::StaleLogCheck;
+use crate::storage_watch::{SLOW_CALL, StorageWatch};
 use async_trait::async_trait;
 use bytes::Bytes;
-use holdfast_common::ClusterId;
 use holdfast_common::config::Configuration;
 use holdfast_common::limits::STORAGE_DEADLINE;
+use holdfast_common::{ClusterId, NodeId, layout};
 use holdfast_storage::{SnapshotStore, StorageError};
+use parking_lot::Mutex;
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 use tokio::sync::OnceCell;
+use tokio::time::Instant;
 
 /// How long a start waits for storage that does not answer.
 const WAIT_TIMEOUT: Duration = Duration::from_secs(1);
+/// The content of a coordinator's probe. Creating an object again with the same content succeeds, so no probe deletes it.
+const PROBE_TEXT: &str = "A Holdfast coordinator writes this file to check its access to snapshot storage.\n";
 
 /// Why a coordinator that only serves ZooKeeper's clients refuses a job.
 pub(crate) const NO_STORAGE: &str = "this coordinator has no snapshot storage, so it runs no jobs and only serves ZooKeeper's \
@@ -26,6 +31,7 @@ pub(crate) struct LateStorage {
     config: Configuration,
     store: OnceCell<SnapshotStore>,
     stale_log: OnceLock<Arc<StaleLogCheck>>,
+    pub(crate) watch: Mutex<StorageWatch>,
 }
 
 impl LateStorage {
@@ -36,7 +42,48 @@ impl LateStorage {
             config: config.clone(),
             store: OnceCell::new(),
             stale_log: OnceLock::new(),
+            watch: Mutex::default(),
         }
+    }
+
+    pub(crate) fn is_configured(&self) -> bool {
+        self.url.is_some()
+    }
+
+    /// Tests whether this coordinator can write.
+    pub(crate) async fn probe(&self, cluster: ClusterId, node: NodeId) -> Result<(), StorageError> {
+        let (path, body) = (
+            layout::coordinator_probe(cluster, node),
+            Bytes::from_static(PROBE_TEXT.as_bytes()),
+        );
+        match self.open().await?.put_new(&path, body).await {
+            // The store has answered, whatever has changed the object.
+            Ok(_) | Err(StorageError::Conflict(_)) => Ok(()),
+            Err(error) => Err(error),
+        }
+    }
+
+    /// Runs a call, and tells the watch how it fares.
+    async fn watched<T>(
+        &self,
+        call: impl Future<Output = Result<T, StorageError>>,
+    ) -> Result<T, StorageError> {
+        let began = Instant::now();
+        let mut call = std::pin::pin!(call);
+        let result = match tokio::time::timeout(SLOW_CALL, &mut call).await {
+            Ok(result) => result,
+            Err(_) => {
+                self.watch.lock().on_trouble(began);
+                call.await
+            }
+        };
+        match &result {
+            Err(StorageError::Unavailable(_) | StorageError::Invalid(_)) => {
+                self.watch.lock().on_trouble(began)
+            }
+            _ => self.watch.lock().on_answer(),
+        }
+        result
     }
 
     /// From now on nothing is written or deleted unless the log passes this check.
@@ -96,15 +143,20 @@ impl LateStorage {
 #[async_trait]
 impl Snapshots for LateStorage {
     async fn exists(&self, path: &str) -> Result<bool, StorageError> {
-        self.open().await?.exists(path).await
+        self.watched(async { self.open().await?.exists(path).await })
+            .await
     }
 
     async fn put_new(&self, path: &str, body: Bytes) -> Result<(), StorageError> {
-        Snapshots::put_new(self.open_for_changes().await?, path, body).await
+        self.watched(async { Snapshots::put_new(self.open_for_changes().await?, path, body).await })
+            .await?;
+        self.watch.lock().on_written(Instant::now());
+        Ok(())
     }
 
     async fn get(&self, path: &str) -> Result<Bytes, StorageError> {
-        Snapshots::get(self.open().await?, path).await
+        self.watched(async { Snapshots::get(self.open().await?, path).await })
+            .await
     }
 
     async fn verify(&self, object: &holdfast_proto::snapshot::ObjectRef) -> Result<(), StorageError> {
@@ -123,7 +175,10 @@ impl Snapshots for LateStorage {
         if self.url.is_none() && known.is_empty() {
             return Ok(());
         }
-        Snapshots::mark(self.open().await?, cluster, known).await
+        self.watched(async { Snapshots::mark(self.open().await?, cluster, known).await })
+            .await?;
+        self.watch.lock().on_marked();
+        Ok(())
     }
 
     async fn store(&self) -> Result<SnapshotStore, StorageError> {

@@ -36,12 +36,12 @@ groups:
             Worker {{ $labels.tm_id }} uses more than 80 % of its memory limit. At 90 % it stops its largest job.
       - alert: HoldfastCertificateExpires
         expr: >-
-          min by (job, certificate) (holdfast_certificate_expiry_timestamp_seconds) - time() < 14 * 86400
+          min by (job, certificate) (holdfast_certificate_expiry_timestamp_seconds) - time() < 30 * 86400
         for: 1m
         labels: {severity: warning}
         annotations:
           summary: >-
-            The {{ $labels.certificate }} certificate expires within two weeks. Renew it with `holdfast certificates`.
+            The {{ $labels.certificate }} certificate expires within 30 days. Renew it with `holdfast certificates`.
       - alert: HoldfastJobFailed
         expr: >-
           max by (job, job_id, job_name) (holdfast_job_state{state="FAILED", job_name!="collect"}) == 1

@@ -40,6 +40,7 @@ const FORBIDDEN: &[Forbidden] = &[
             "worker/src/state/",
             "worker/agent/src/inspect/",
             "common/runtime/src/blocking.rs",
+            "common/runtime/src/log_queue.rs",
             "sql/src/stack.rs",
             "coordinator/zookeeper/src/shared.rs",
             "coordinator/raft/src/",

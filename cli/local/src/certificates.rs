@@ -12,8 +12,8 @@ use std::os::unix::fs::{DirBuilderExt, MetadataExt, OpenOptionsExt, PermissionsE
 use std::path::Path;
 use std::time::Duration;
 
-/// How long a certificate is valid unless the user says otherwise.
-pub const DEFAULT_VALIDITY_DAYS: u32 = 365;
+/// How long a certificate is valid unless the user says otherwise. Nothing renews it, so it must outlast the cluster.
+pub const DEFAULT_VALIDITY_DAYS: u32 = 3650;
 /// The certificate and key of the coordinators' secure ZooKeeper ports.
 pub const ZOOKEEPER_KEYSTORE: &str = "zookeeper.pem";
 /// The settings with which ZooKeeper's Java client connects to those ports.

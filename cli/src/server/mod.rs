@@ -22,8 +22,13 @@ use holdfast_raft::StartError;
 use holdfast_runtime::security::{Endpoint, Security};
 use holdfast_zookeeper::ZooKeeperError;
 use std::net::ToSocketAddrs;
+use std::ops::ControlFlow;
 use std::sync::Arc;
+use std::time::Duration;
 use yarn::{reject_second_cluster, with_container};
+
+/// Between two attempts to load certificates that are not valid yet.
+const SECURITY_RETRY: Duration = Duration::from_secs(1);
 
 /// Which process.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -88,7 +93,6 @@ pub fn run(role: ServerRole, loaded: &Loaded, warnings: &[String]) -> Result<Exi
         ServerRole::Worker => &[],
         ServerRole::Gateway => &[Endpoint::ZooKeeper],
     };
-    Security::install(config, for_clients, Arc::new(SystemClock))?;
     let runtime = tokio::runtime::Builder::new_multi_thread()
         .enable_all()
         .thread_name(match role {
@@ -98,9 +102,13 @@ pub fn run(role: ServerRole, loaded: &Loaded, warnings: &[String]) -> Result<Exi
         })
         .build()
         .map_err(|e| CliError::failed(e).context("failed to start the runtime"))?;
-    let outcome = runtime.block_on(serve(role, config));
+    let mut shutdown = Box::pin(runtime.block_on(async { stop_signal() })?);
+    let outcome = match install_security(config, for_clients, &runtime, &mut shutdown)? {
+        ControlFlow::Continue(()) => runtime.block_on(serve(role, config, shutdown)),
+        ControlFlow::Break(()) => Ok(Exit::Ok),
+    };
     // What is left of blocking work (an upload to a storage that does not answer) must not hold the exit up.
-    runtime.shutdown_timeout(std::time::Duration::from_secs(2));
+    runtime.shutdown_timeout(Duration::from_secs(2));
     Ok(match outcome {
         Ok(exit) => {
             tracing::info!("stopped");
@@ -112,6 +120,32 @@ pub fn run(role: ServerRole, loaded: &Loaded, warnings: &[String]) -> Result<Exi
             failure.exit
         }
     })
+}
+
+/// Loads certificates and tokens, and waits while a renewal can repair their files. An exit would make a supervisor give the
+/// process up. Breaks if `shutdown` completes first.
+fn install_security(
+    config: &Configuration,
+    for_clients: &[Endpoint],
+    runtime: &tokio::runtime::Runtime,
+    shutdown: &mut (impl Future<Output = ()> + Unpin),
+) -> Result<ControlFlow<()>, CliError> {
+    let mut logged = String::new();
+    loop {
+        let reason = match Security::install(config, for_clients, Arc::new(SystemClock)) {
+            Ok(()) => return Ok(ControlFlow::Continue(())),
+            Err(error) if error.awaits_renewal() => error.to_string(),
+            Err(error) => return Err(error.into()),
+        };
+        if reason != logged {
+            tracing::error!("{reason}; waiting for a valid file");
+            logged = reason;
+        }
+        let pause = async { tokio::time::timeout(SECURITY_RETRY, &mut *shutdown).await };
+        if runtime.block_on(pause).is_ok() {
+            return Ok(ControlFlow::Break(()));
+        }
+    }
 }
 
 /// The allocator asks for transparent huge pages, and frees in smaller units. A process with little state so kept four times
@@ -167,8 +201,11 @@ fn raise_open_files() {
     }
 }
 
-async fn serve(role: ServerRole, config: &Configuration) -> Result<Exit, CliError> {
-    let shutdown = stop_signal()?;
+async fn serve(
+    role: ServerRole,
+    config: &Configuration,
+    shutdown: impl Future<Output = ()> + Send + 'static,
+) -> Result<Exit, CliError> {
     reject_second_cluster(config).await?;
     let own_address = || {
         own_pod()

@@ -4,6 +4,7 @@ use super::log_rate_limit::RateLimited;
 use crate::error::CliError;
 use holdfast_common::config::{ConfigError, Configuration, options};
 use holdfast_common::markers::AUDIT_TARGET;
+use holdfast_runtime::log_queue::{self, QueuedStderr};
 use std::io::IsTerminal;
 use tracing_subscriber::EnvFilter;
 use tracing_subscriber::fmt::format;
@@ -79,11 +80,16 @@ pub fn log_filter(config: &Configuration) -> Result<EnvFilter, ConfigError> {
     EnvFilter::try_new(filter).map_err(|error| refuse(error.to_string()))
 }
 
-/// Logs to standard error at the configured level.
+/// Logs to standard error at the configured level, through a queue that never blocks.
 ///
 /// # Errors
 /// If the level is invalid.
 pub fn init_log(config: &Configuration) -> Result<(), CliError> {
+    log_queue::start().map_err(|e| CliError::failed(e).context("failed to start the log"))?;
+    init_subscriber(config)
+}
+
+fn init_subscriber(config: &Configuration) -> Result<(), CliError> {
     let filter = log_filter(config).map_err(CliError::invalid)?;
     let ansi = std::io::stderr().is_terminal() && std::env::var_os("NO_COLOR").is_none_or(|v| v.is_empty());
     let is_json = config
@@ -92,7 +98,7 @@ pub fn init_log(config: &Configuration) -> Result<(), CliError> {
         .eq_ignore_ascii_case("json");
     let builder = tracing_subscriber::fmt()
         .with_env_filter(filter)
-        .with_writer(|| holdfast_runtime::log_tail::TailWriter(std::io::stderr()))
+        .with_writer(|| holdfast_runtime::log_tail::TailWriter(QueuedStderr))
         .with_ansi(ansi && !is_json)
         // On a full disk the complaint about a line that cannot be written would end the process.
         .log_internal_errors(false);
@@ -113,7 +119,7 @@ pub fn init_log(config: &Configuration) -> Result<(), CliError> {
 /// # Errors
 /// If the log is already initialized.
 pub fn init_quiet_log() -> Result<(), CliError> {
-    init_log(&Configuration::from_pairs([(
+    init_subscriber(&Configuration::from_pairs([(
         options::LOG_LEVEL.info.key,
         "error",
     )])?)

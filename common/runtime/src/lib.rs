@@ -16,6 +16,7 @@ mod http;
 pub mod io_pool;
 pub mod kerberos;
 pub mod locked_directory;
+pub mod log_queue;
 pub mod log_tail;
 pub mod memory;
 mod net;

@@ -5,7 +5,7 @@ use crate::codec::dir_to;
 use crate::election_timeout::ElectionTimer;
 use crate::error::FatalError;
 use crate::fsm::StateView;
-use crate::health::HealthHistory;
+use crate::health::{HealthHistory, StorageProbe};
 use crate::identity::IdentityFile;
 use crate::log_retention::DiskUsage;
 use crate::net::Peers;
@@ -46,6 +46,10 @@ pub(crate) struct RaftCore {
     pub(crate) election: Mutex<ElectionTimer>,
     pub(crate) health: Mutex<HealthHistory>,
     pub(crate) disk_usage: Mutex<DiskUsage>,
+    /// See [`crate::RaftHandle::report_step`].
+    pub(crate) last_step: Mutex<Option<Instant>>,
+    /// See [`crate::RaftHandle::report_storage`].
+    pub(crate) storage_probe: Mutex<Option<StorageProbe>>,
     /// When and why a leader was last given up.
     pub(crate) missed: Mutex<Option<(Instant, crate::LeaderLoss)>>,
     pub(crate) digest_mismatch: Mutex<Option<String>>,
@@ -78,6 +82,8 @@ impl RaftCore {
             election: Mutex::new(ElectionTimer::new(Instant::now(), random.next_u64())),
             health: Mutex::default(),
             disk_usage: Mutex::default(),
+            last_step: Mutex::default(),
+            storage_probe: Mutex::default(),
             config,
             raft,
             log,

@@ -1,6 +1,8 @@
-//! Judges the members' disks, links and clocks from their recent samples. Pure: `monitor.rs` takes the samples.
+//! Judges the members' disks, links, clocks, event loops and snapshot storage from their recent samples. Pure: `monitor.rs`
+//! takes the samples.
 
 use holdfast_common::NodeId;
+use holdfast_runtime::security::Endpoint;
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, VecDeque};
 use std::fmt;
@@ -21,9 +23,11 @@ const SAMPLE_AGE_MAX: Duration = Duration::from_secs(4);
 /// Cloud disks sync within 10 ms when they are not throttled.
 const SLOW_SYNC: Duration = Duration::from_millis(100);
 pub(crate) const HUNG_SYNC: Duration = Duration::from_secs(5);
-/// A member is much faster than the leader if its sync time, times this factor and plus the margin, is still shorter.
+/// A member is much faster than the leader if its delay, times this factor and plus a margin, is still shorter.
 const FASTER_FACTOR: u32 = 4;
-const FASTER_MARGIN: Duration = Duration::from_millis(50);
+const DISK_MARGIN: Duration = Duration::from_millis(50);
+/// The margin of the event loop and of snapshot storage. With [`TRANSFER_SAMPLES`], a delay of five seconds moves the leadership.
+const WORK_MARGIN: Duration = Duration::from_secs(2);
 /// Far beyond what NTP leaves, and enough to show in timestamps and TTLs.
 const CLOCK_OFFSET_MAX: Duration = Duration::from_secs(2);
 /// A disk is nearly full with less than a tenth of it free, unless that is still this much.
@@ -44,6 +48,26 @@ impl DiskSpace {
     }
 }
 
+/// What a leader needs for its work.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Resource {
+    /// The disk of the Raft log.
+    Disk,
+    /// Snapshot storage.
+    Storage,
+    /// The task that steps the leader's core.
+    EventLoop,
+}
+
+/// The outcome of a coordinator's recent test writes to snapshot storage.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct StorageProbe {
+    /// How long the last write took if the storage works, and otherwise for how long none has succeeded.
+    pub delay: Duration,
+    /// Whether a write has just succeeded.
+    pub works: bool,
+}
+
 /// What is wrong with a member's machine, or with the link to it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum MemberFault {
@@ -51,6 +75,10 @@ pub enum MemberFault {
     HungDisk(Duration),
     /// Its writes take at least so long to become durable.
     SlowDisk(Duration),
+    /// It has failed to write to snapshot storage for so long.
+    StorageFails(Duration),
+    /// Its event loop has not run for so long, while its consensus has.
+    Stalled(Duration),
     /// Its data directory has little room.
     DiskNearlyFull(DiskSpace),
     /// Its link to the coordinator that has measured it is slow. Either of them may be the cause.
@@ -80,6 +108,16 @@ impl fmt::Display for MemberFault {
                 f,
                 "has a slow disk: a sync of the Raft log takes {} ms",
                 time.as_millis()
+            ),
+            Self::StorageFails(time) => write!(
+                f,
+                "has failed to write to snapshot storage for {} s",
+                time.as_secs()
+            ),
+            Self::Stalled(time) => write!(
+                f,
+                "is stalled: its event loop has not run for {} s",
+                time.as_secs()
             ),
             Self::DiskNearlyFull(space) => write!(
                 f,
@@ -111,6 +149,12 @@ pub struct MemberHealth {
     pub round_trip: Duration,
     /// Its clock minus this coordinator's, in milliseconds; `None` if its release does not report it.
     pub clock_offset_ms: Option<i64>,
+    /// `None` unless it has recently probed snapshot storage.
+    pub storage: Option<StorageProbe>,
+    /// Its first certificate to expire, and when, in milliseconds since the epoch.
+    pub certificate: Option<(Endpoint, u64)>,
+    /// The log lines that it has dropped since its standard error last caught up.
+    pub log_lines_dropped: u64,
     /// What is wrong with it.
     pub faults: Vec<MemberFault>,
 }
@@ -123,6 +167,24 @@ pub(crate) struct Report {
     pub(crate) space: Option<DiskSpace>,
     /// Exact to half of the round trip.
     pub(crate) clock_offset_ms: i64,
+    pub(crate) since_step: Duration,
+    pub(crate) storage: Option<StorageProbe>,
+    pub(crate) certificate: Option<(Endpoint, u64)>,
+    pub(crate) log_lines_dropped: u64,
+}
+
+impl Report {
+    /// How long the member waits for a resource. Snapshot storage counts only if whether it works is as in `storage_works`.
+    fn delay(self, resource: Resource, storage_works: bool) -> Option<Duration> {
+        match resource {
+            Resource::Disk => Some(self.sync),
+            Resource::EventLoop => Some(self.since_step),
+            Resource::Storage => {
+                let probe = self.storage.filter(|probe| probe.works == storage_works)?;
+                Some(probe.delay)
+            }
+        }
+    }
 }
 
 #[derive(Debug, Clone, Copy)]
@@ -193,17 +255,47 @@ impl HealthHistory {
         median(self.reports().map(|report| Reverse(report.clock_offset_ms))).0
     }
 
-    /// Whether the disk of `other` has been much faster than that of `leader` for a while.
-    pub(crate) fn is_much_faster(&self, other: u64, leader: u64) -> bool {
+    /// The shortest delay of a resource in the samples that decide a transfer. Storage that works has none.
+    fn lasting_delay(&self, resource: Resource, id: u64) -> Option<Duration> {
+        let delays = self.last(id, TRANSFER_SAMPLES, |sample| {
+            sample.report?.delay(resource, false)
+        })?;
+        delays.into_iter().min()
+    }
+
+    /// The newest delay of a resource. Storage that works has none.
+    pub(crate) fn delay(&self, resource: Resource, id: u64) -> Option<Duration> {
+        self.0.get(&id)?.front()?.report?.delay(resource, false)
+    }
+
+    /// Whether a resource has been much faster for `other` than for `leader` for a while.
+    pub(crate) fn is_much_faster(&self, resource: Resource, other: u64, leader: u64) -> bool {
+        let margin = match resource {
+            Resource::Disk => DISK_MARGIN,
+            Resource::Storage | Resource::EventLoop => WORK_MARGIN,
+        };
         let longest = self
-            .syncs(other, TRANSFER_SAMPLES)
+            .last(other, TRANSFER_SAMPLES, |sample| {
+                sample.report?.delay(resource, true)
+            })
             .and_then(|all| all.into_iter().max());
-        let shortest = self
-            .syncs(leader, TRANSFER_SAMPLES)
-            .and_then(|all| all.into_iter().min());
         longest
-            .zip(shortest)
-            .is_some_and(|(other, leader)| other * FASTER_FACTOR + FASTER_MARGIN < leader)
+            .zip(self.lasting_delay(resource, leader))
+            .is_some_and(|(other, leader)| other * FASTER_FACTOR + margin < leader)
+    }
+
+    /// Whether nothing is known that would keep a member from a leader's work. A slow disk only delays that work.
+    pub(crate) fn can_lead(&self, id: u64) -> bool {
+        let is_late = |resource| self.delay(resource, id).is_some_and(|delay| delay > WORK_MARGIN);
+        let newest = self.0.get(&id).and_then(|samples| samples.front()?.report);
+        let is_hung = newest.is_some_and(|report| report.pending_sync >= HUNG_SYNC);
+        !(is_hung || is_late(Resource::Storage) || is_late(Resource::EventLoop))
+    }
+
+    /// The newest delay of the event loop or of snapshot storage, if it has lasted long enough to move the leadership.
+    fn work_delay(&self, resource: Resource, id: u64) -> Option<Duration> {
+        let is_lasting = self.lasting_delay(resource, id)? > WORK_MARGIN;
+        self.delay(resource, id).filter(|_| is_lasting)
     }
 
     /// Whether a voter's disk hangs, and the other voters that respond are not a majority.
@@ -235,11 +327,19 @@ impl HealthHistory {
                 space,
                 link,
                 self.clock_fault(newest),
+                self.work_delay(Resource::Storage, *id)
+                    .map(MemberFault::StorageFails),
+                self.work_delay(Resource::EventLoop, *id)
+                    .map(MemberFault::Stalled),
             ];
+            let report = newest.report.unwrap_or_default();
             Some(MemberHealth {
                 id: NodeId(*id),
                 round_trip: newest.round_trip,
                 clock_offset_ms: newest.report.map(|report| report.clock_offset_ms),
+                storage: report.storage,
+                certificate: report.certificate,
+                log_lines_dropped: report.log_lines_dropped,
                 faults: faults.into_iter().flatten().collect(),
             })
         };
@@ -464,14 +564,16 @@ mod tests {
             TRANSFER_SAMPLES - 1,
             &[syncing(400), syncing(5), syncing(5)],
         );
-        assert!(!history.is_much_faster(2, 1));
+        assert!(!history.is_much_faster(Resource::Disk, 2, 1));
         add(&mut history, 1, &[syncing(400), syncing(5), syncing(200)]);
-        assert!(history.is_much_faster(2, 1) && !history.is_much_faster(3, 1));
+        assert!(
+            history.is_much_faster(Resource::Disk, 2, 1) && !history.is_much_faster(Resource::Disk, 3, 1)
+        );
         let of_old_release = Sample {
             report: None,
             ..syncing(5)
         };
         history.add(2, of_old_release);
-        assert!(!history.is_much_faster(2, 1));
+        assert!(!history.is_much_faster(Resource::Disk, 2, 1));
     }
 }

@@ -15,6 +15,7 @@ mod election;
 mod error;
 mod fsm;
 mod handle;
+mod handover;
 mod health;
 mod heartbeat;
 mod identity;
@@ -58,7 +59,7 @@ pub use api::{
 };
 pub use error::FatalError;
 pub use handle::RaftHandle;
-pub use health::{DiskSpace, MemberFault, MemberHealth};
+pub use health::{DiskSpace, MemberFault, MemberHealth, StorageProbe};
 pub use identity::was_started;
 pub use monitor::DiskMetrics;
 pub use offline::read_state;

@@ -3,6 +3,7 @@
 
 use crate::api::MembershipError;
 use crate::core::{RaftCore, describe};
+use crate::health::Resource;
 use crate::leadership::leadership_of;
 use crate::types::{LogId, NodeInfo, OpenraftMetrics, TypeConfig};
 use holdfast_common::NodeId;
@@ -291,21 +292,6 @@ impl RaftCore {
             ))
         })
     }
-
-    /// On the leader: the follower that is best suited to succeed it, if that one's disk and those of a majority are much faster.
-    pub(crate) fn much_faster_follower(&self) -> Option<u64> {
-        if !self.leadership.borrow().quorum_ok {
-            return None;
-        }
-        let metrics = self.raft_metrics();
-        let is_faster = |id: &u64| self.health.lock().is_much_faster(*id, self.id());
-        let voters: Vec<u64> = metrics.membership_config.voter_ids().collect();
-        // Otherwise every commit waits for a slow disk under any leader, and a transfer would only pause writes.
-        let is_majority_faster = voters.iter().copied().filter(is_faster).count() > voters.len() / 2;
-        targets(self, &metrics)
-            .into_iter()
-            .find(|id| is_majority_faster && is_faster(id))
-    }
 }
 
 /// A deposed leader cannot claim that nothing has happened, because the next leader completes a change that has begun.
@@ -370,22 +356,23 @@ fn check_target(core: &RaftCore, metrics: &OpenraftMetrics, id: u64) -> Result<u
     Ok(id)
 }
 
-/// The possible successors, the nearest first. A transfer to one that lags or is gone would leave the cluster without a leader.
-fn targets(core: &RaftCore, metrics: &OpenraftMetrics) -> Vec<u64> {
+/// The possible successors. A transfer to one that lags or is gone would leave the cluster without a leader.
+///
+/// Those that can do a leader's work come first, then those whose disk is not much slower than another one's, then the nearest.
+pub(crate) fn targets(core: &RaftCore, metrics: &OpenraftMetrics) -> Vec<u64> {
     let voters = metrics.membership_config.voter_ids();
-    let mut targets: Vec<u64> = voters
+    let caught_up: Vec<u64> = voters
         .filter(|id| *id != core.id() && is_caught_up(core, metrics, *id))
         .collect();
-    targets.sort_by_key(|id| lag(metrics, *id));
+    let health = core.health.lock();
+    let is_slow = |id: u64| (caught_up.iter()).any(|other| health.is_much_faster(Resource::Disk, *other, id));
+    let mut targets = caught_up.clone();
+    targets.sort_by_key(|id| (!health.can_lead(*id), is_slow(*id), lag(metrics, *id)));
     targets
 }
 
-/// The nearest successor whose disk is not much slower than another one's.
 fn best_target(core: &RaftCore, metrics: &OpenraftMetrics) -> Option<u64> {
-    let targets = targets(core, metrics);
-    let health = core.health.lock();
-    let is_slow = |id: u64| targets.iter().any(|other| health.is_much_faster(*other, id));
-    targets.iter().copied().find(|id| !is_slow(*id))
+    targets(core, metrics).first().copied()
 }
 
 fn membership_error(error: ChangeMembershipRaftError) -> MembershipError {

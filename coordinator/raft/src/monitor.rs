@@ -1,17 +1,22 @@
-//! Samples every member's disk, link and clock, logs their faults, and moves leadership away from a slow disk.
+//! Samples every member's health, logs their faults, and moves leadership away from a member that cannot do its work.
 //!
 //! Every member probes every other one. A probe involves neither openraft nor the disk, so a member whose disk hangs still
 //! reports that, and followers know the delays that their next election will meet.
 
 use crate::core::RaftCore;
 use crate::handle::RaftHandle;
-use crate::health::{DiskSpace, HUNG_SYNC, MemberFault, MemberHealth, Report, SAMPLE_INTERVAL, Sample};
+use crate::handover::{Handover, HandoverCandidates, Handovers};
+use crate::health::{
+    DiskSpace, HUNG_SYNC, MemberFault, MemberHealth, Report, Resource, SAMPLE_INTERVAL, Sample, StorageProbe,
+};
 use crate::log_retention::DiskUsage;
 use crate::net::ConnectionKind;
 use crate::timing::RESPONSE_DEADLINE;
 use holdfast_common::NodeId;
 use holdfast_common::histogram::DurationHistogram;
 use holdfast_proto::raft as pb;
+use holdfast_runtime::log_queue;
+use holdfast_runtime::security::{self, Endpoint};
 use parking_lot::Mutex;
 use std::collections::BTreeMap;
 use std::fs::File;
@@ -47,8 +52,12 @@ type LoggedFaults = Arc<Mutex<Vec<(NodeId, MemberFault)>>>;
 struct Repeated(Option<JoinHandle<()>>);
 
 impl Repeated {
+    fn is_idle(&self) -> bool {
+        self.0.as_ref().is_none_or(JoinHandle::is_finished)
+    }
+
     fn start(&mut self, task: impl Future<Output = ()> + Send + 'static) {
-        if self.0.as_ref().is_none_or(JoinHandle::is_finished) {
+        if self.is_idle() {
             self.0 = Some(tokio::spawn(task));
         }
     }
@@ -58,6 +67,7 @@ pub(crate) async fn run(core: Weak<RaftCore>) {
     let mut probes: BTreeMap<u64, Repeated> = BTreeMap::new();
     let mut idle_sync = Repeated::default();
     let mut transfer = Repeated::default();
+    let mut handovers = Handovers::default();
     let logged = LoggedFaults::default();
     loop {
         {
@@ -89,8 +99,10 @@ pub(crate) async fn run(core: Weak<RaftCore>) {
             };
             core.timing.observe_members(round_trip, quorum_sync);
             log_changes(&core, &logged);
-            if let Some(target) = core.much_faster_follower() {
-                transfer.start(leave_slow_disk(Arc::clone(&core), target));
+            if transfer.is_idle()
+                && let Some(handover) = due_handover(&core, &mut handovers)
+            {
+                transfer.start(hand_over(Arc::clone(&core), handover));
             }
         }
         tokio::time::sleep(SAMPLE_INTERVAL).await;
@@ -131,6 +143,14 @@ fn sample(health: Option<pb::Health>, now_ms: u64, round_trip: Duration) -> Samp
             total_bytes: health.total_bytes,
         }),
         clock_offset_ms: health.clock_ms.wrapping_sub(sent_ms).cast_signed(),
+        since_step: Duration::from_micros(health.since_step_micros),
+        storage: health.storage.map(|probe| StorageProbe {
+            delay: Duration::from_micros(probe.delay_micros),
+            works: probe.works,
+        }),
+        certificate: Endpoint::named(&health.certificate)
+            .map(|endpoint| (endpoint, health.certificate_expires_ms)),
+        log_lines_dropped: health.log_lines_dropped,
     });
     Sample {
         at: Instant::now(),
@@ -165,14 +185,30 @@ async fn test_idle_disk(core: Arc<RaftCore>) {
     }
 }
 
-async fn leave_slow_disk(core: Arc<RaftCore>, target: u64) {
-    let sync_ms = core.log.syncs().current().as_millis();
-    tracing::warn!(
-        sync_ms,
-        to = target,
-        "the leader's disk is slow to sync; transferring leadership"
-    );
-    if let Err(error) = core.transfer_leader(Some(NodeId(target))).await {
+fn due_handover(core: &RaftCore, handovers: &mut Handovers) -> Option<Handover> {
+    if !core.leadership.borrow().quorum_ok {
+        return None;
+    }
+    let metrics = core.raft_metrics();
+    let voters: Vec<u64> = metrics.membership_config.voter_ids().collect();
+    let targets = crate::membership::targets(core, &metrics);
+    let candidates = HandoverCandidates {
+        leader: core.id(),
+        voters: &voters,
+        targets: &targets,
+    };
+    handovers.decide(Instant::now(), &core.health.lock(), &candidates)
+}
+
+async fn hand_over(core: Arc<RaftCore>, handover: Handover) {
+    let reason = match handover.resource {
+        Resource::Disk => "the leader's disk is slow to sync",
+        Resource::Storage => "the leader cannot write to snapshot storage, and a follower can",
+        Resource::EventLoop => "the leader's event loop is stalled",
+    };
+    let delay_ms = handover.delay.as_millis();
+    tracing::warn!(delay_ms, to = handover.to, "{reason}; transferring leadership");
+    if let Err(error) = core.transfer_leader(Some(NodeId(handover.to))).await {
         tracing::warn!(%error, "failed to transfer leadership");
     }
 }
@@ -201,12 +237,23 @@ impl RaftCore {
     pub(crate) fn own_health(&self) -> pb::Health {
         let micros = |time: Duration| u64::try_from(time.as_micros()).unwrap_or(u64::MAX);
         let space = self.disk_usage.lock().space;
+        let last_step = *self.last_step.lock();
+        let storage = *self.storage_probe.lock();
+        let certificate = security::first_expiry();
         pb::Health {
             sync_micros: micros(self.log.syncs().current()),
             pending_sync_micros: micros(self.log.syncs().pending()),
             free_bytes: space.map_or(0, |space| space.free_bytes),
             total_bytes: space.map_or(0, |space| space.total_bytes),
             clock_ms: self.clock.now_ms(),
+            since_step_micros: last_step.map_or(0, |at| micros(at.elapsed())),
+            storage: storage.map(|probe| pb::StorageProbe {
+                works: probe.works,
+                delay_micros: micros(probe.delay),
+            }),
+            certificate: certificate.map_or("", |(endpoint, _)| endpoint.name()).to_owned(),
+            certificate_expires_ms: certificate.map_or(0, |(_, at_ms)| at_ms),
+            log_lines_dropped: log_queue::dropped_lines(),
         }
     }
 
@@ -218,6 +265,18 @@ impl RaftCore {
 }
 
 impl RaftHandle {
+    /// Records that the event loop which leads, or waits to lead, is running. After the first call, a leader that makes none for
+    /// seconds hands over.
+    pub fn report_step(&self) {
+        *self.core.last_step.lock() = Some(Instant::now());
+    }
+
+    /// Records the outcome of this coordinator's recent probes. A leader whose probes fail hands over to a member whose
+    /// probes work.
+    pub fn report_storage(&self, probe: Option<StorageProbe>) {
+        *self.core.storage_probe.lock() = probe;
+    }
+
     /// This coordinator, and the members that have responded to it in the last seconds.
     #[must_use]
     pub fn member_health(&self) -> Vec<MemberHealth> {
@@ -264,7 +323,14 @@ impl RaftHandle {
             None => vec![format!("coordinator {id} is not responding")],
             Some(member) => {
                 let faults = member.faults.iter();
-                let delays = faults.filter(|fault| !matches!(fault, MemberFault::WrongClock { .. }));
+                let delays = faults.filter(|fault| {
+                    !matches!(
+                        fault,
+                        MemberFault::WrongClock { .. }
+                            | MemberFault::StorageFails(_)
+                            | MemberFault::Stalled(_)
+                    )
+                });
                 delays.map(|fault| format!("coordinator {id} {fault}")).collect()
             }
         };

@@ -4,7 +4,7 @@ use super::forward::FORWARDED;
 use super::results::collecting;
 use super::routing::asks_for_stale;
 use super::view::{cluster as cluster_views, problems as problem_views, progress, stalls};
-use super::{Api, ApiSnapshot, ApiState, leader_view, outdated_plans};
+use super::{Api, ApiSnapshot, ApiState, leader_view, outdated_plans, process_problems};
 use axum::Json;
 use axum::extract::{RawQuery, State};
 use axum::http::{HeaderMap, StatusCode};
@@ -110,6 +110,13 @@ pub(super) async fn current_problems(api: &Api, moment: &ApiSnapshot) -> Vec<Pro
             found.push(job_problem(outdated_plans::PLAN_OUTDATED, job.id, outdated));
         }
     }
+    let processes =
+        process_problems::reports(&api.deps.handle.member_health(), moment.cluster_snapshot().live);
+    found.extend(process_problems::problems(
+        &processes,
+        security::expired_peer(),
+        moment.now_ms,
+    ));
     found.extend(super::backup::problem(api));
     found.sort_by_key(|problem| problem.severity != "error");
     found

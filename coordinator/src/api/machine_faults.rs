@@ -1,4 +1,4 @@
-//! The problems of the coordinators' disks, links and clocks.
+//! The problems of the coordinators' disks, links, clocks, event loops and snapshot storage.
 
 use super::view::problems::DISK_HUNG;
 use holdfast_raft::{MemberFault, MemberHealth, RaftHandle};
@@ -37,6 +37,16 @@ fn problem(id: u64, fault: MemberFault, is_blocked: bool) -> ProblemInfo {
         MemberFault::SlowDisk(_) => (
             "coordinator-disk-slow",
             "writes are as slow as the majority of the disks; check the volume's IOPS limit and what else writes to it".to_owned(),
+        ),
+        MemberFault::StorageFails(_) => (
+            "coordinator-storage-fails",
+            "a leader hands over to a coordinator that can write; check this one's mount, credentials and network, and the error in its log"
+                .to_owned(),
+        ),
+        MemberFault::Stalled(_) => (
+            "coordinator-stalled",
+            "a leader hands over to a coordinator that runs; check this one's CPU and memory, and restart it if the problem lasts"
+                .to_owned(),
         ),
         MemberFault::DiskNearlyFull(_) => (
             "coordinator-disk-full",

@@ -29,6 +29,7 @@ mod operations;
 mod outdated_plans;
 mod page;
 mod persistent_catalog;
+mod process_problems;
 mod recorder;
 mod recovery;
 mod results;

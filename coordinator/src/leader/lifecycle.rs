@@ -29,6 +29,8 @@ use tokio_util::sync::CancellationToken;
 const RECLAIM_BACKOFF: Backoff = Backoff::from_millis(20, 5_000);
 /// Services that ran for this long did not break for what broke them before.
 const STEADY: Duration = Duration::from_secs(60);
+/// How often an idle event loop shows consensus that it runs.
+const STEP_REPORT_INTERVAL: Duration = Duration::from_millis(250);
 
 /// The wait after services have broken for the `times`th time in a row; 0 if they ended for another reason.
 fn pause(times: u32) -> Duration {
@@ -70,6 +72,22 @@ pub struct LeaderDeps {
 
 /// Leads whenever this coordinator may, until `stop`.
 pub async fn lead(deps: LeaderDeps, stop: CancellationToken) {
+    let log = Arc::clone(&deps.log);
+    // In the services' own task, so that the reports end when anything blocks the services.
+    let report_steps = async {
+        loop {
+            log.report_step();
+            tokio::time::sleep(STEP_REPORT_INTERVAL).await;
+        }
+    };
+    tokio::select! {
+        biased;
+        () = report_steps => {}
+        () = lead_terms(deps, stop) => {}
+    }
+}
+
+async fn lead_terms(deps: LeaderDeps, stop: CancellationToken) {
     let manifests = Arc::new(ManifestCache::default());
     let mut leadership = deps.log.watch_leadership();
     let mut broken = 0;

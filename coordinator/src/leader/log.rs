@@ -43,6 +43,8 @@ pub trait ReplicatedLog: Send + Sync + 'static {
     fn median_time_ms(&self) -> Option<UnixMillis> {
         None
     }
+    /// See [`RaftHandle::report_step`].
+    fn report_step(&self) {}
 }
 
 #[async_trait]
@@ -81,6 +83,10 @@ impl ReplicatedLog for RaftHandle {
 
     fn median_time_ms(&self) -> Option<UnixMillis> {
         Some(Self::median_time_ms(self))
+    }
+
+    fn report_step(&self) {
+        Self::report_step(self);
     }
 }
 

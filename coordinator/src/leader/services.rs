@@ -202,6 +202,8 @@ impl Services {
         let state = self.io.log.state();
         let now = self.now();
         let effects = self.core.step(now, &state, input);
+        // A loop with a backlog may not yield for long, and still does its work.
+        self.io.log.report_step();
         self.live_stale = true;
         self.carry_out(&state, effects);
         self.schedule();

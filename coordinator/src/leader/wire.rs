@@ -72,6 +72,8 @@ pub fn hello(session: SessionId, register: Register) -> Result<Registration, Wor
             memory_used_bytes: 0,
             cpu_time_ms: 0,
             clock_offset_ms: 0,
+            certificate_expires_ms: None,
+            log_lines_dropped: 0,
         },
         memory: register.memory,
         age_ms: register.age_ms,

@@ -494,6 +494,12 @@ pub struct WorkerHealth {
     /// How far its machine's clock is ahead of the coordinators', or behind if negative; 0 while they agree.
     #[prost(sint64, tag = "50")]
     pub clock_offset_ms: i64,
+    /// When its certificate expires; absent without TLS.
+    #[prost(uint64, optional, tag = "76")]
+    pub certificate_expires_ms: ::core::option::Option<u64>,
+    /// Since its standard error last caught up.
+    #[prost(uint64, tag = "77")]
+    pub log_lines_dropped: u64,
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct HeartbeatReply {

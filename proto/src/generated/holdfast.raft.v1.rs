@@ -280,7 +280,7 @@ pub struct ProbeResponse {
     pub health: ::core::option::Option<Health>,
 }
 /// What a coordinator measures on its own machine.
-#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct Health {
     /// How long the last write to the log took to become durable, or how long the current one has waited if that is longer.
     #[prost(uint64, tag = "1")]
@@ -296,6 +296,28 @@ pub struct Health {
     /// The wall clock.
     #[prost(uint64, tag = "5")]
     pub clock_ms: u64,
+    /// The time since the event loop that leads has run. This field and those below are absent in builds below level 5.
+    #[prost(uint64, tag = "6")]
+    pub since_step_micros: u64,
+    /// Absent unless the coordinator has recently probed snapshot storage.
+    #[prost(message, optional, tag = "7")]
+    pub storage: ::core::option::Option<StorageProbe>,
+    /// The endpoint whose certificate expires first, as in `security.ssl.*`, and when. Empty without TLS.
+    #[prost(string, tag = "8")]
+    pub certificate: ::prost::alloc::string::String,
+    #[prost(uint64, tag = "9")]
+    pub certificate_expires_ms: u64,
+    /// Since its standard error last caught up.
+    #[prost(uint64, tag = "10")]
+    pub log_lines_dropped: u64,
+}
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct StorageProbe {
+    #[prost(bool, tag = "1")]
+    pub works: bool,
+    /// How long the last write took if the storage works, and otherwise for how long none has succeeded.
+    #[prost(uint64, tag = "2")]
+    pub delay_micros: u64,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct IndexDigest {

@@ -167,6 +167,13 @@ fn a_keyed_job_runs_through_a_renewal_and_a_leader_kill() -> Result<()> {
     let expired = issue("internal", &secure.read("internal-ca.key"), 2001)?;
     std::fs::write(secure.path("internal.pem"), expired)?;
     secure.wait_all_log("to 2001-01-01")?;
+    // A process that starts now waits for the renewal.
+    let worker = cluster.workers()?.remove(0);
+    cluster.kill_9(&worker)?;
+    let log = worker.log.context("no log")?;
+    wait::until_true("a worker that waits", LATER, || {
+        Ok(std::fs::read_to_string(&log)?.contains("waiting for a valid file"))
+    })?;
     binary::run(
         &cluster.dir(),
         &["certificates", CERTIFICATES, "--days", "3"],
@@ -176,6 +183,11 @@ fn a_keyed_job_runs_through_a_renewal_and_a_leader_kill() -> Result<()> {
     let warning = "'security.ssl.internal.keystore' expires at";
     secure.wait_all_log(warning)?;
     cluster.cli(&["status"])?.expect_text(warning)?;
+    wait::until_true("a problem that names the workers", LATER, || {
+        let token = secure.read("look.token");
+        let problems = secure.ask(&secure.address("rest", true)?, "GET /problems", Some(&token))?;
+        Ok(problems.contains("worker worker-1, worker worker-2, the certificate"))
+    })?;
 
     let rpc = Some(secure.address("rpc", true)?);
     let leader = cluster

@@ -48,6 +48,13 @@ fn restart_with(
     cluster.start_as("/bin/sh".as_ref(), &command_line)
 }
 
+fn wait_for_line(process: &Process, text: &str) -> Result<()> {
+    let log = process.log.as_ref().context("no log file")?;
+    wait::until_true(format!("'{text}' in the log"), LATER, || {
+        Ok(std::fs::read_to_string(log)?.contains(text))
+    })
+}
+
 fn metric(cluster: &Cluster, process: &Process, name: &str) -> Result<f64> {
     let rest = process.rest.as_deref().context("no REST address")?;
     let page = cluster
@@ -87,10 +94,36 @@ fn a_slow_disk_and_a_wrong_clock_are_reported_and_leadership_leaves_the_disk() {
             Ok(cluster.cli(&["members", "transfer", &id.to_string()])?.code == Some(0))
         })?;
         wait::until_true("another leader", LATER, || Ok(cluster.leader()?.number()? != id))?;
-        let log = std::fs::read_to_string(faulty.log.as_ref().context("no log file")?)?;
-        ensure!(log.contains("the leader's disk is slow to sync"), "{log}");
-        Ok(())
+        wait_for_line(&faulty, "the leader's disk is slow to sync")
     });
+}
+
+#[test]
+fn leadership_leaves_a_coordinator_without_snapshot_storage() {
+    with_cluster(
+        "coordinator-without-storage",
+        Options::sized(3, 0).no_restart(),
+        |cluster| {
+            let faulty = cluster.followers()?.remove(0);
+            let id = faulty.number()?;
+            let file = cluster.home().join("not-a-directory");
+            std::fs::write(&file, "")?;
+            let mut command_line = cluster.command_line(&faulty)?;
+            let setting = format!("-Dexecution.checkpointing.dir=file://{}", file.display());
+            command_line.args.push(setting);
+            cluster.kill_9(&faulty)?;
+            cluster.start_by_hand(&command_line)?;
+            wait::until_true("the transfer to the faulty coordinator", LATER, || {
+                Ok(cluster.cli(&["members", "transfer", &id.to_string()])?.code == Some(0))
+            })?;
+            wait_for_line(&faulty, "the leader cannot write to snapshot storage")?;
+            wait::until_true("another leader that names the fault", LATER, || {
+                let problems = cluster.rest().get("/problems", SOON)?.to_string();
+                let fault = format!("coordinator {id} has failed to write to snapshot storage");
+                Ok(cluster.leader()?.number()? != id && problems.contains(&fault))
+            })
+        },
+    );
 }
 
 #[test]

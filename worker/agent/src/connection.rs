@@ -51,6 +51,8 @@ impl AttachedLeader {
             suspects_storage: services.suspicions.take_storage(),
             probed: self.probes.try_join_next().and_then(Result::ok),
             clock_offset_ms: services.clock.machine_offset_ms(),
+            certificate_expires_ms: holdfast_runtime::security::first_expiry().map(|(_, at_ms)| at_ms),
+            log_lines_dropped: holdfast_runtime::log_queue::dropped_lines(),
             ..heartbeat.health.unwrap_or_default()
         };
         Heartbeat {

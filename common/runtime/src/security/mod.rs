@@ -25,7 +25,7 @@ const WARNING_REPEAT_INTERVAL: Duration = Duration::from_secs(6 * 60 * 60);
 static INSTALLED: OnceLock<Security> = OnceLock::new();
 
 /// A kind of port. Each has its own certificates, so that a client of REST cannot join the cluster.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Endpoint {
     /// A coordinator's RPC and a worker's data port.
     Internal,
@@ -44,6 +44,13 @@ impl Endpoint {
             Self::Rest => "rest",
             Self::ZooKeeper => "zookeeper",
         }
+    }
+
+    /// The endpoint with this [`name`](Self::name).
+    #[must_use]
+    pub fn named(name: &str) -> Option<Self> {
+        let all = [Self::Internal, Self::Rest, Self::ZooKeeper];
+        all.into_iter().find(|endpoint| endpoint.name() == name)
     }
 }
 
@@ -111,6 +118,23 @@ pub enum SecurityFileError {
 }
 
 impl SecurityError {
+    /// Whether a renewal that is late or half done explains the error, so that a process waits for it. Other errors, such as a
+    /// wrong password, need other settings.
+    #[must_use]
+    pub fn awaits_renewal(&self) -> bool {
+        use KeyStoreError::{Damaged, NoCertificate, NoKey};
+        match self {
+            Self::File { source, .. } => match source {
+                SecurityFileError::Io(error) => error.kind() == std::io::ErrorKind::NotFound,
+                SecurityFileError::KeyStore(error) => matches!(error, Damaged | NoCertificate | NoKey),
+                SecurityFileError::OutsideValidity { .. } => true,
+                SecurityFileError::InvalidToken { .. } => false,
+            },
+            Self::EmptyTruststore(_) => true,
+            _ => false,
+        }
+    }
+
     pub(crate) fn file(key: &'static str, path: &str, source: impl Into<SecurityFileError>) -> Self {
         Self::File {
             key,
@@ -129,11 +153,11 @@ pub struct Security {
 }
 
 impl Security {
-    /// Loads the certificates and tokens that the configuration names, if any. Call it once, outside of a runtime.
+    /// Loads the certificates and tokens that the configuration names, if any. Call it outside of a runtime.
     /// `for_clients` lists the endpoints that the process serves besides the internal one, which every process has.
     ///
     /// # Errors
-    /// If a file cannot be used.
+    /// If a file cannot be used. The call can then be repeated.
     pub fn install(
         config: &Configuration,
         for_clients: &[Endpoint],
@@ -231,6 +255,18 @@ pub fn expiries() -> impl Iterator<Item = (Endpoint, u64)> {
     contexts.filter_map(|tls| Some((tls.endpoint, tls.expires_ms()?)))
 }
 
+/// The one of [`expiries`] that comes first.
+#[must_use]
+pub fn first_expiry() -> Option<(Endpoint, u64)> {
+    expiries().min_by_key(|(_, at_ms)| *at_ms)
+}
+
+/// The host of the last process of the cluster that this one has recently refused for an expired certificate.
+#[must_use]
+pub fn expired_peer() -> Option<String> {
+    tls(Endpoint::Internal)?.expired_peer()
+}
+
 /// The warning for a certificate that has expired or soon will.
 #[must_use]
 pub fn expiry_warning(endpoint: Endpoint, expires_ms: u64, now_ms: u64) -> Option<String> {
@@ -269,11 +305,11 @@ mod tests {
     use super::*;
 
     #[test]
-    fn an_expiry_is_reported_two_weeks_ahead() {
+    fn an_expiry_is_reported_a_month_ahead() {
         let day_ms = 86_400_000;
-        let on = |day: u64| expiry_warning(Endpoint::Rest, 20 * day_ms, day * day_ms).unwrap_or_default();
+        let on = |day: u64| expiry_warning(Endpoint::Rest, 36 * day_ms, day * day_ms).unwrap_or_default();
         assert_eq!(on(5), "");
-        assert!(on(6).contains("expires at 1970-01-21"));
-        assert!(on(21).contains("has expired"));
+        assert!(on(6).contains("expires at 1970-02-06"));
+        assert!(on(37).contains("has expired"));
     }
 }

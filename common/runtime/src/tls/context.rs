@@ -23,6 +23,8 @@ use tokio_rustls::{TlsAcceptor, TlsConnector};
 
 /// At most one failed handshake is logged per interval, so that unauthenticated peers cannot flood the log.
 const HANDSHAKE_LOG_INTERVAL: Duration = Duration::from_secs(10);
+/// A peer with an expired certificate counts for so long after its last attempt. It tries again within seconds.
+const EXPIRED_PEER_AGE_MAX: Duration = Duration::from_secs(15);
 
 type StringOption = &'static ConfigOption<String>;
 
@@ -216,6 +218,8 @@ pub struct TlsContext {
     config: Configuration,
     loaded: Mutex<LoadedConfig>,
     last_logged: Mutex<Option<Instant>>,
+    /// When a peer last showed an expired certificate, and its host.
+    expired_peer: Mutex<Option<(Instant, String)>>,
 }
 
 impl TlsContext {
@@ -236,6 +240,7 @@ impl TlsContext {
             config: config.clone(),
             loaded: Mutex::new(LoadedConfig::new(endpoint, is_mutual, config, stores)?),
             last_logged: Mutex::default(),
+            expired_peer: Mutex::default(),
         }))
     }
 
@@ -282,8 +287,25 @@ impl TlsContext {
         let stream = tokio::time::timeout(CONNECT_DEADLINE, connector.connect(name, tcp))
             .await
             .map_err(|_| io::Error::new(io::ErrorKind::TimedOut, "the TLS handshake timed out"))?
-            .inspect_err(|error| self.log_failed_handshake(host, error))?;
+            .inspect_err(|error| {
+                self.note_if_expired(host, error);
+                self.log_failed_handshake(host, error);
+            })?;
         Ok(NetStream::Tls(Box::new(stream.into())))
+    }
+
+    /// Remembers a peer whose handshake has failed because its certificate has expired.
+    pub(crate) fn note_if_expired(&self, host: &str, error: &io::Error) {
+        use rustls::CertificateError::{Expired, ExpiredContext};
+        let cause = error.get_ref().and_then(|inner| inner.downcast_ref());
+        if let Some(rustls::Error::InvalidCertificate(Expired | ExpiredContext { .. })) = cause {
+            *self.expired_peer.lock() = Some((Instant::now(), host.to_owned()));
+        }
+    }
+
+    pub(crate) fn expired_peer(&self) -> Option<String> {
+        let (at, host) = self.expired_peer.lock().clone()?;
+        (at.elapsed() < EXPIRED_PEER_AGE_MAX).then_some(host)
     }
 
     pub(crate) fn log_failed_handshake(&self, peer: &str, error: &dyn std::fmt::Display) {

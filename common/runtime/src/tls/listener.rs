@@ -99,6 +99,7 @@ async fn handshake(tls: &TlsContext, mut tcp: TcpStream, peer: SocketAddr) -> Op
         match tls.acceptor()?.accept(tcp).into_fallible().await {
             Ok(stream) => return Some(NetStream::Tls(Box::new(stream.into()))),
             Err((error, refused)) => {
+                tls.note_if_expired(&peer.ip().to_canonical().to_string(), &error);
                 tls.log_failed_handshake(&peer.to_string(), &error);
                 tcp = refused;
             }

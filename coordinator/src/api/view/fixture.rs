@@ -277,6 +277,8 @@ pub(crate) fn running() -> (State, LiveView) {
                     memory_used_bytes: 1 << 30,
                     cpu_time_ms: 2500,
                     clock_offset_ms: 0,
+                    certificate_expires_ms: None,
+                    log_lines_dropped: 0,
                 },
             },
         )]),

@@ -245,17 +245,6 @@ fn of_coordinators(cluster: &ClusterInfo, consensus: &ConsensusHealth) -> Vec<Pr
         });
     }
     found.extend(consensus.machine_faults.iter().cloned());
-    let expiring = cluster
-        .certificates
-        .iter()
-        .filter_map(|certificate| certificate.warning.clone());
-    found.extend(expiring.map(|message| {
-        warning(
-            "certificate-expires",
-            message,
-            "processes read renewed files without a restart",
-        )
-    }));
     found
 }
 

@@ -135,7 +135,7 @@ impl LeaderCore {
     ) -> HeartbeatReply {
         let probe = health.and_then(|health| {
             self.registry.delayed(worker, now.mono_ms, health.round_trip_ms);
-            self.registry.reported_clock(worker, health.clock_offset_ms);
+            self.registry.reported_health(worker, &health);
             self.blocklist
                 .heartbeat(now.mono_ms, self.registry.get(worker)?, health)
         });

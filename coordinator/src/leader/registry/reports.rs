@@ -4,7 +4,7 @@ use super::WorkerRegistry;
 use crate::leader::input::{LocalStates, ReportedAttempt, TaskKey};
 use crate::warnings;
 use holdfast_common::{AttemptId, Incarnation, JobId};
-use holdfast_proto::control::{LocalState, MemoryReport, TaskReport};
+use holdfast_proto::control::{LocalState, MemoryReport, TaskReport, WorkerHealth};
 
 impl WorkerRegistry {
     /// What a worker runs, from its heartbeat, and how much memory it takes. Returns the jobs whose reports have changed
@@ -48,10 +48,12 @@ impl WorkerRegistry {
         }
     }
 
-    /// How wrong a worker's clock is, from its heartbeat.
-    pub fn reported_clock(&mut self, incarnation: Incarnation, offset_ms: i64) {
+    /// A worker's clock, certificate and log, from its heartbeat.
+    pub fn reported_health(&mut self, incarnation: Incarnation, health: &WorkerHealth) {
         if let Some(entry) = self.workers.get_mut(&incarnation) {
-            entry.machine.clock_offset_ms = offset_ms;
+            entry.machine.clock_offset_ms = health.clock_offset_ms;
+            entry.machine.certificate_expires_ms = health.certificate_expires_ms;
+            entry.machine.log_lines_dropped = health.log_lines_dropped;
         }
     }
 

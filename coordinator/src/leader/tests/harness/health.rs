@@ -71,6 +71,8 @@ impl FakeHealth {
         WorkerHealth {
             round_trip_ms: 0,
             clock_offset_ms: 0,
+            certificate_expires_ms: None,
+            log_lines_dropped: 0,
             stalled_ms: self.stalled_ms,
             unreachable_peers: self
                 .dialling
