@@ -110,8 +110,11 @@ pub(super) async fn current_problems(api: &Api, moment: &ApiSnapshot) -> Vec<Pro
             found.push(job_problem(outdated_plans::PLAN_OUTDATED, job.id, outdated));
         }
     }
-    let processes =
-        process_problems::reports(&api.deps.handle.member_health(), moment.cluster_snapshot().live);
+    let processes = process_problems::reports(
+        &api.deps.handle.member_health(),
+        moment.cluster_snapshot().live,
+        &api.deps.zookeeper.gateways(),
+    );
     found.extend(process_problems::problems(
         &processes,
         security::expired_peer(),

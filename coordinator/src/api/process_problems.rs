@@ -1,6 +1,7 @@
-//! The problems that coordinators and workers have alike: certificates that expire, and logs that are not read.
+//! The problems that coordinators, workers and gateways have alike: certificates that expire, and logs that are not read.
 
 use crate::live::LiveView;
+use holdfast_proto::zookeeper::GatewayHealth;
 use holdfast_raft::MemberHealth;
 use holdfast_rest::model::ProblemInfo;
 use holdfast_runtime::security::{self, Endpoint};
@@ -20,8 +21,12 @@ pub(super) struct ProcessReport {
     log_lines_dropped: u64,
 }
 
-/// Of the coordinators that respond and the attached workers.
-pub(super) fn reports(members: &[MemberHealth], live: &LiveView) -> Vec<ProcessReport> {
+/// Of the coordinators that respond, and of the attached workers and gateways.
+pub(super) fn reports(
+    members: &[MemberHealth],
+    live: &LiveView,
+    gateways: &[GatewayHealth],
+) -> Vec<ProcessReport> {
     let coordinators = members.iter().map(|member| ProcessReport {
         name: format!("coordinator {}", member.id),
         certificate: member.certificate,
@@ -32,7 +37,13 @@ pub(super) fn reports(members: &[MemberHealth], live: &LiveView) -> Vec<ProcessR
         certificate: (worker.machine.certificate_expires_ms).map(|at_ms| (Endpoint::Internal, at_ms)),
         log_lines_dropped: worker.machine.log_lines_dropped,
     });
-    coordinators.chain(workers).collect()
+    let gateways = gateways.iter().map(|gateway| ProcessReport {
+        name: format!("ZooKeeper gateway {}", gateway.name),
+        certificate: Endpoint::named(&gateway.certificate)
+            .map(|endpoint| (endpoint, gateway.certificate_expires_ms)),
+        log_lines_dropped: gateway.log_lines_dropped,
+    });
+    coordinators.chain(workers).chain(gateways).collect()
 }
 
 /// `refused_peer` is the host of a process that cannot report, because its certificate has expired.

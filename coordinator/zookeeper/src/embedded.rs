@@ -1,5 +1,6 @@
 //! ZooKeeper's protocol in a coordinator: the leader's side always, and a server if a port is configured.
 
+use crate::gateway_health::GatewayReports;
 use crate::leader::{EnsembleGrpc, EnsembleService, FEED_CAPACITY, LeaderContext};
 use crate::port::ClientPorts;
 use crate::server::{FollowerCounts, ServerCore, ServerMode};
@@ -14,6 +15,7 @@ use holdfast_common::limits::RPC_MESSAGE_BYTES_MAX;
 use holdfast_common::{Incarnation, NodeId};
 use holdfast_proto::zookeeper as pb;
 use holdfast_raft::{Leadership, RaftHandle};
+use parking_lot::Mutex;
 use pb::ensemble_server::EnsembleServer;
 use std::sync::Arc;
 use std::time::Duration;
@@ -26,9 +28,16 @@ const SYNCED_ENTRIES_MAX: u64 = 1_000;
 #[derive(Clone, Default)]
 pub struct ZooKeeperHandle {
     server: Option<(Arc<SharedServer>, String)>,
+    gateways: Arc<Mutex<GatewayReports>>,
 }
 
 impl ZooKeeperHandle {
+    /// The gateways that report to this coordinator as their leader.
+    #[must_use]
+    pub fn gateways(&self) -> Vec<pb::GatewayHealth> {
+        self.gateways.lock().current(tokio::time::Instant::now())
+    }
+
     /// `None` if this coordinator has no port open.
     #[must_use]
     pub fn stats(&self) -> Option<ServerStats> {
@@ -116,7 +125,10 @@ impl EmbeddedZooKeeper {
             }
         }));
         let mut running = RunningZooKeeper {
-            handle: ZooKeeperHandle::default(),
+            handle: ZooKeeperHandle {
+                server: None,
+                gateways: Arc::clone(&self.service.gateways),
+            },
             leader_side,
             thread: None,
         };

@@ -15,6 +15,7 @@
 mod embedded;
 mod error;
 mod gateway;
+mod gateway_health;
 mod jaas;
 mod leader;
 mod port;

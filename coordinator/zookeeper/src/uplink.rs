@@ -1,5 +1,6 @@
 //! A server's stream to the leader: opens it, sends the state machine's messages, and notices when the leader is gone.
 
+use crate::gateway_health;
 use crate::server::ServerMode;
 use crate::shared::SharedServer;
 use futures::StreamExt;
@@ -113,6 +114,7 @@ impl LeaderLink {
     ) {
         server.with(|core| core.on_attached(mode));
         let mut silent_since = Instant::now();
+        let mut report_at = Instant::now();
         loop {
             tokio::select! {
                 biased;
@@ -136,7 +138,14 @@ impl LeaderLink {
             }
             let is_answer_owed = server.with(|core| {
                 let was_owed = core.awaits_leader();
-                while let Some(message) = core.next_message() {
+                while let Some(mut message) = core.next_message() {
+                    if let Some(pb::to_leader::Body::Heartbeat(heartbeat)) = &mut message.body
+                        && mode == ServerMode::Observer
+                        && Instant::now() >= report_at
+                    {
+                        heartbeat.gateway = Some(gateway_health::own());
+                        report_at = Instant::now() + gateway_health::REPORT_INTERVAL;
+                    }
                     // If the stream is closed, its other half ends too.
                     let _ = self.to_leader.send(message);
                 }

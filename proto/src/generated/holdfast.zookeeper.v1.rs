@@ -253,6 +253,23 @@ pub struct Heartbeat {
     pub id: u64,
     #[prost(sfixed64, repeated, tag = "2")]
     pub sessions: ::prost::alloc::vec::Vec<i64>,
+    /// In some heartbeats of a gateway; absent in builds below level 5.
+    #[prost(message, optional, tag = "3")]
+    pub gateway: ::core::option::Option<GatewayHealth>,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct GatewayHealth {
+    /// Its host and process id.
+    #[prost(string, tag = "1")]
+    pub name: ::prost::alloc::string::String,
+    /// The endpoint whose certificate expires first, as in `security.ssl.*`, and when. Empty without TLS.
+    #[prost(string, tag = "2")]
+    pub certificate: ::prost::alloc::string::String,
+    #[prost(uint64, tag = "3")]
+    pub certificate_expires_ms: u64,
+    /// Since its standard error last caught up.
+    #[prost(uint64, tag = "4")]
+    pub log_lines_dropped: u64,
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct FromLeader {

@@ -8,11 +8,13 @@ mod history;
 mod stream;
 mod term;
 
+use crate::gateway_health::GatewayReports;
 use crate::settings::LimitSettings;
 use history::BatchHistory;
 use holdfast_common::Incarnation;
 use holdfast_common::clock::SharedClock;
 use holdfast_raft::RaftHandle;
+use parking_lot::Mutex;
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 use term::LeaderTerm;
@@ -40,6 +42,7 @@ pub(crate) struct EnsembleService {
     /// `None` unless this coordinator leads.
     term: watch::Sender<Option<LeaderTerm>>,
     history: watch::Sender<BatchHistory>,
+    pub(crate) gateways: Arc<Mutex<GatewayReports>>,
 }
 
 impl EnsembleService {
@@ -50,6 +53,7 @@ impl EnsembleService {
             context: OnceLock::new(),
             term: watch::Sender::new(None),
             history: watch::Sender::new(BatchHistory::default()),
+            gateways: Arc::default(),
         })
     }
 

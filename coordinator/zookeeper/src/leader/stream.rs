@@ -107,7 +107,10 @@ impl EnsembleService {
                     Some(pb::to_leader::Body::Submission(submission)) if submission.origin != 0 => {
                         submissions.send(submission).await.is_ok()
                     }
-                    Some(pb::to_leader::Body::Heartbeat(heartbeat)) => {
+                    Some(pb::to_leader::Body::Heartbeat(mut heartbeat)) => {
+                        if let Some(report) = heartbeat.gateway.take() {
+                            self.gateways.lock().add(tokio::time::Instant::now(), report);
+                        }
                         heartbeats.send(heartbeat).await.is_ok()
                     }
                     _ => false,

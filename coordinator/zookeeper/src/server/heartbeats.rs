@@ -136,7 +136,11 @@ impl ServerHeartbeats {
             sent_ms: now_ms,
             connections,
         });
-        pb::Heartbeat { id, sessions }
+        pb::Heartbeat {
+            id,
+            sessions,
+            gateway: None,
+        }
     }
 
     /// There is a new stream to the leader.
