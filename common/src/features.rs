@@ -57,6 +57,7 @@
 //! | 5 | committables have deadlines, and the log knows a lost transaction ([`COMMIT_DEADLINES`]) |
 //! | 5 | workers get the coordinators' time; manifests name their log position ([`COMMIT_DEADLINES`]) |
 //! | 5 | checkpoints identify directories and partitions, and positions say when they were read ([`CONNECTOR_IDENTITY`]) |
+//! | 5 | sources apply the truncate events of change formats ([`TRUNCATE_EVENTS`]) |
 
 /// The level of this build. Raised by one whenever a release writes what its predecessor does not understand.
 pub const FEATURE_LEVEL: u32 = 5;
@@ -245,6 +246,9 @@ pub const COMMIT_DEADLINES: u32 = 5;
 
 /// From this level on committables and positions identify the directory, the partitions and the input that they belong to.
 pub const CONNECTOR_IDENTITY: u32 = 5;
+
+/// From this level on a source applies the truncate events of a change format, and checkpoints have its tally of rows.
+pub const TRUNCATE_EVENTS: u32 = 5;
 
 /// From this level on the leader puts the events of the failover timeline into the log.
 pub const TIMELINE: u32 = 2;

@@ -18,8 +18,10 @@ mod option_tests;
 mod print;
 mod references;
 mod registry;
+mod rotation;
 #[cfg(test)]
 mod tests;
+mod truncation;
 
 pub use holdfast_filesystem::is_result_of;
 pub use registry::{registry, registry_with};

@@ -6,6 +6,7 @@
 #![warn(clippy::missing_trait_methods)]
 
 use crate::registry::factory_of;
+use crate::rotation::SecretWatch;
 use arrow::array::ArrayRef;
 use arrow::record_batch::RecordBatch;
 use holdfast_common::secrets::{self, HIDDEN, REFERENCES};
@@ -303,6 +304,7 @@ impl<T> Deferred<T> {
         Ok(Redacting {
             inner: resolved.redact(work(&table))?,
             resolved: Arc::new(resolved),
+            watch: SecretWatch::default(),
         })
     }
 }
@@ -374,7 +376,21 @@ impl Sink for Deferred<Arc<dyn Sink>> {
 
     fn writer(&self, context: SinkContext) -> ConnectorResult<Box<dyn SinkWriter>> {
         let rejections = Arc::clone(&context.rejections);
-        let writer = self.run(|table| self.connectors.sink(table)?.writer(context))?;
+        let mut watch = SecretWatch::default();
+        let mut writer = self.run(|table| {
+            let (written, used) = (self.table.clone(), table.options.clone());
+            watch = SecretWatch::start(table.name.clone(), &context, move || {
+                // A file that is missing or empty is about to be replaced.
+                let (now, _) = ResolvedValues::table(&written).ok()?;
+                let changed = now
+                    .options
+                    .into_iter()
+                    .find(|(key, value)| used.get(key) != Some(value));
+                changed.filter(|(_, value)| !value.is_empty()).map(|(key, _)| key)
+            });
+            self.connectors.sink(table)?.writer(context)
+        })?;
+        writer.watch = watch;
         Ok(Box::new(writer.redacting_in(&rejections)))
     }
 
@@ -402,6 +418,7 @@ impl Sink for Deferred<Arc<dyn Sink>> {
 struct Redacting<T> {
     inner: T,
     resolved: Arc<ResolvedValues>,
+    watch: SecretWatch,
 }
 
 #[deny(clippy::missing_trait_methods)]
@@ -477,6 +494,7 @@ impl SinkWriter for Redacting<Box<dyn SinkWriter>> {
     }
 
     fn poll(&mut self, now_ms: u64) -> ConnectorResult<Readiness> {
+        self.watch.check()?;
         self.resolved.redact(self.inner.poll(now_ms))
     }
 

@@ -74,8 +74,8 @@ impl ConnectorRegistry for FactoryRegistry {
     }
 
     fn source(&self, table: &TableSpec) -> Result<Arc<dyn Source>, ConnectorError> {
-        self.factory(table, TableDirection::Source)?
-            .source(table, &self.0)
+        let factory = self.factory(table, TableDirection::Source)?;
+        crate::truncation::source(table, |table| factory.source(table, &self.0))
     }
 
     fn sink(&self, table: &TableSpec) -> Result<Arc<dyn Sink>, ConnectorError> {

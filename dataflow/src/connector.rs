@@ -288,7 +288,9 @@ pub enum SourcePoll {
     Batch(SourceBatch),
     /// Rows with a kind for each.
     Changes(SourceBatch, Vec<RowKind>),
-    /// Only from a source with [`SourceProperties::snapshots`], and from the feature level of resnapshots on.
+    /// Only from a source with [`SourceProperties::snapshots`], and from the feature level of resnapshots on, or with
+    /// [`TableSpec::truncate_events`]. The reader of such a table returns [`SnapshotMarker::Truncate`] twice for each event:
+    /// while its position is before the event, and when it has moved past it. The connector registry passes the second one on.
     Marker(SnapshotMarker),
     /// Nothing now; ask again after this long at the latest.
     Pending(Duration),

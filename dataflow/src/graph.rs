@@ -127,8 +127,10 @@ pub struct TableSpec {
     pub repeated_rows: RepeatedRows,
     /// For a source: [`crate::connector::SourceProperties::snapshots`].
     pub snapshots: SnapshotSupport,
-    /// For a source that can read its snapshot again: what the plan does with those rows.
+    /// For a source of changes: what the plan does with the rows of a resnapshot, and so with a `TRUNCATE`.
     pub resnapshot: ResnapshotEffect,
+    /// For the format of a source that may apply truncate events. The connector registry sets it, and no plan has it.
+    pub truncate_events: Option<Arc<crate::truncate_events::TruncateEvents>>,
     /// For a source: the result depends on the order of its rows, so a file must not be read in parallel segments.
     pub needs_order: bool,
     /// For a source: its job is a query that any failure ends, so its server need not keep anything for a later attempt.
@@ -188,6 +190,7 @@ impl Default for TableSpec {
             repeated_rows: RepeatedRows::Harmless,
             snapshots: SnapshotSupport::None,
             resnapshot: ResnapshotEffect::Duplicates,
+            truncate_events: None,
             partitioned_by: Vec::new(),
             metadata: BTreeMap::new(),
             lengths: BTreeMap::new(),

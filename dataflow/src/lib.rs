@@ -24,6 +24,7 @@ pub mod resnapshot;
 pub mod retractions;
 pub mod rows;
 pub mod text;
+pub mod truncate_events;
 pub mod udf;
 pub mod variant;
 pub mod warnings;

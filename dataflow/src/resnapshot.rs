@@ -222,6 +222,14 @@ pub(crate) fn snapshot_table(vertex: &Vertex) -> Option<&TableSpec> {
     }
 }
 
+/// The table of the source with which a vertex begins, if it may send markers. A change format sends only that of a `TRUNCATE`.
+fn marking_table(vertex: &Vertex) -> Option<&TableSpec> {
+    match &vertex.chain.first()?.spec {
+        OperatorSpec::Source(source) if source.changes => Some(&source.table),
+        _ => snapshot_table(vertex),
+    }
+}
+
 impl JobGraph {
     /// The consumers of the source with which a vertex begins.
     pub(crate) fn consumers<'a>(&'a self, source: &'a Vertex) -> Vec<SourceConsumer<'a>> {
@@ -283,7 +291,7 @@ impl JobGraph {
         let sources = self
             .vertices
             .iter()
-            .filter(|vertex| snapshot_table(vertex).is_some());
+            .filter(|vertex| marking_table(vertex).is_some());
         sources
             .flat_map(|source| self.consumers(source))
             .filter(SourceConsumer::keeps_rows)
@@ -295,7 +303,7 @@ impl JobGraph {
     /// the source's marker together remove all its rows from the job's results.
     #[must_use]
     pub fn truncated_sinks<'a>(&'a self, source: &'a Vertex) -> Vec<TruncatedSink<'a>> {
-        let Some(table) = snapshot_table(source) else {
+        let Some(table) = marking_table(source) else {
             return Vec::new();
         };
         let mut sinks = Vec::new();
@@ -342,7 +350,7 @@ impl JobGraph {
     /// Sets [`TableSpec::resnapshot`] of every source. The tables must have their descriptors.
     pub fn attach_resnapshot_effects(&mut self) {
         let worst = |vertex: &Vertex| {
-            let table = snapshot_table(vertex)?;
+            let table = marking_table(vertex)?;
             let consumers = self.consumers(vertex).into_iter();
             consumers.map(|consumer| consumer.effect(table)).max()
         };

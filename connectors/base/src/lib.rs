@@ -3,6 +3,7 @@
 pub mod async_sink;
 pub mod display;
 pub mod factory;
+pub mod key_hash;
 pub mod lease;
 pub mod monotonic_time;
 pub mod snapshot_rows;

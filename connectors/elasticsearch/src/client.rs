@@ -206,31 +206,40 @@ pub(super) struct BulkClient<'a> {
     /// A stalled server still accepts requests, and would later apply the copy that each retry had sent. So after a timeout, a
     /// host must answer before it gets another one.
     has_timed_out: bool,
+    /// Whether the next request reads the TLS stores again, because a renewed certificate may mend the last failure.
+    reloads_tls: bool,
 }
 
-impl<'a> BulkClient<'a> {
-    /// Subtasks begin with different hosts.
-    pub(super) async fn new(endpoint: &'a BulkEndpoint, subtask: u32) -> Result<Self, BulkClientError> {
-        let has_tls = endpoint.urls.iter().any(|url| url.scheme() == "https");
-        let config = match (has_tls, endpoint.allows_insecure) {
+impl BulkEndpoint {
+    fn has_tls(&self) -> bool {
+        self.urls.iter().any(|url| url.scheme() == "https")
+    }
+
+    async fn http_client(&self) -> Result<Client, BulkClientError> {
+        let config = match (self.has_tls(), self.allows_insecure) {
             (false, _) => None,
             (true, false) => {
-                let stores = endpoint.tls.clone();
+                let stores = self.tls.clone();
                 Some(holdfast_runtime::blocking(move || stores.load()).await??)
             }
             (true, true) => Some(
                 tls::client::config(ServerCheck::Nothing, Vec::new(), None).map_err(ClientTlsError::from)?,
             ),
         };
-        let http = client_builder(config)?
-            .connect_timeout(endpoint.connect_timeout)
-            .timeout(endpoint.request_timeout)
-            .build()?;
+        let builder = client_builder(config)?.connect_timeout(self.connect_timeout);
+        Ok(builder.timeout(self.request_timeout).build()?)
+    }
+}
+
+impl<'a> BulkClient<'a> {
+    /// Subtasks begin with different hosts.
+    pub(super) async fn new(endpoint: &'a BulkEndpoint, subtask: u32) -> Result<Self, BulkClientError> {
         Ok(Self {
             endpoint,
-            http,
+            http: endpoint.http_client().await?,
             host: subtask as usize % endpoint.urls.len(),
             has_timed_out: false,
+            reloads_tls: false,
         })
     }
 
@@ -256,9 +265,16 @@ impl<'a> BulkClient<'a> {
         request: impl Fn(&Client, &Url) -> RequestBuilder,
     ) -> Result<(StatusCode, Vec<u8>), BulkError> {
         let mut hosts_left = self.endpoint.urls.len();
+        // Stores that cannot be read, as in the middle of a renewal, leave the last client in use.
+        if self.reloads_tls
+            && let Ok(http) = self.endpoint.http_client().await
+        {
+            self.http = http;
+        }
         loop {
             let request = request(&self.http, &self.endpoint.urls[self.host]);
             let result = self.call_once(request).await;
+            self.reloads_tls = result.is_err() && self.endpoint.has_tls();
             if !matches!(result, Err(BulkError::Unavailable(_))) {
                 return result;
             }

@@ -25,6 +25,10 @@ pub enum DecodeError {
     /// A change event cannot be turned into changelog rows.
     #[error("{0}")]
     InvalidChange(String),
+    /// The message is a truncate event, which the reader must apply
+    /// ([`holdfast_dataflow::graph::TableSpec::truncate_events`]).
+    #[error("the message truncates its table")]
+    Truncate,
     /// The writer's schema is unusable. All messages with that schema share the error.
     #[error(transparent)]
     Schema(Arc<SchemaError>),
@@ -40,6 +44,15 @@ pub enum DecodeError {
 }
 
 impl DecodeError {
+    /// Whether this is [`Self::Truncate`], with or without context.
+    #[must_use]
+    pub fn is_truncate(&self) -> bool {
+        match self {
+            Self::Explained { cause, .. } => cause.is_truncate(),
+            other => matches!(other, Self::Truncate),
+        }
+    }
+
     /// Replaces the text and keeps the cause.
     #[cold]
     pub(crate) fn explained(self, message: String) -> Self {

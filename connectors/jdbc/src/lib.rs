@@ -9,7 +9,6 @@ mod encode;
 mod fetcher;
 mod flusher;
 mod json;
-pub mod key_hash;
 mod location;
 mod lookup;
 mod option_tables;
@@ -21,6 +20,7 @@ pub mod table;
 mod tests;
 
 pub use catalog::respond;
+pub use holdfast_base::key_hash;
 pub use holdfast_sql_client::DatabaseUrl;
 pub use option_tables::{OPTION_TABLES, URL_LOGIN, URL_PARAMETERS};
 

@@ -3,11 +3,13 @@
 
 use crate::connection::{BrokerConnection, ClientSettings, ConnectionSetup};
 use crate::error::Error;
+use crate::fetch_session::FetchSession;
+use crate::last_seen::{self, SeenCluster};
 use futures::stream::{FuturesUnordered, StreamExt};
 use holdfast_common::backoff::Backoff;
 use kafka_protocol::ResponseError;
 use kafka_protocol::messages::metadata_request::MetadataRequestTopic;
-use kafka_protocol::messages::{FindCoordinatorRequest, MetadataRequest, TopicName};
+use kafka_protocol::messages::{FindCoordinatorRequest, MetadataRequest, MetadataResponse, TopicName};
 use kafka_protocol::protocol::{Request, StrBytes};
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -17,7 +19,7 @@ use tokio::time::{Instant, sleep};
 /// Between retries of a request. Writing a transaction's markers takes milliseconds, a leader election seconds.
 pub const RETRY_BACKOFF: Backoff = Backoff::from_millis(5, 500);
 /// After this silence a question that any broker can answer goes to the next one as well.
-const HEDGE_DELAY: Duration = Duration::from_secs(1);
+pub(crate) const HEDGE_DELAY: Duration = Duration::from_secs(1);
 /// Connections to one broker that are kept for later calls.
 const IDLE_CONNECTIONS_MAX: usize = 16;
 /// Coordinators that are remembered. Every attempt of a job brings new names.
@@ -76,6 +78,8 @@ struct ClusterMetadata {
     leaders: BTreeMap<(u128, i32), (i32, i32)>,
     /// Brokers take turns, for the same reason.
     rotation: usize,
+    /// By broker.
+    fetch_sessions: BTreeMap<i32, FetchSession>,
 }
 
 pub(crate) fn text(text: &str) -> StrBytes {
@@ -156,12 +160,8 @@ impl KafkaCluster {
                 "Kafka is starting and has no brokers yet".to_owned(),
             ));
         }
+        self.learn_brokers(&response);
         let mut known = self.known();
-        known.brokers = response
-            .brokers
-            .iter()
-            .map(|b| (b.node_id.0, address(&b.host, b.port)))
-            .collect();
         let absent = [
             ResponseError::UnknownTopicOrPartition,
             ResponseError::LeaderNotAvailable,
@@ -210,7 +210,64 @@ impl KafkaCluster {
         Ok(topics)
     }
 
-    pub(crate) fn brokers(&self) -> Vec<i32> {
+    fn learn_brokers(&self, response: &MetadataResponse) {
+        let brokers = response.brokers.iter();
+        let brokers: BTreeMap<_, _> = brokers.map(|b| (b.node_id.0, address(&b.host, b.port))).collect();
+        if let Some(id) = &response.cluster_id {
+            let seen = SeenCluster {
+                id: id.to_string(),
+                addresses: brokers.values().cloned().collect(),
+            };
+            last_seen::record(&self.settings().bootstrap, seen);
+        }
+        self.known().brokers = brokers;
+    }
+
+    /// Asks the brokers that other clients of this process have last seen for the current ones, if any of them is new to this
+    /// client. The addresses that it has are asked first, but cost no more than a second each. Returns whether the same cluster
+    /// has answered.
+    async fn recall_brokers(&self) -> bool {
+        let Some(seen) = last_seen::behind(&self.settings().bootstrap) else {
+            return false;
+        };
+        let mut candidates = self.candidates();
+        let mut recalled = seen.addresses;
+        recalled.retain(|address| !candidates.contains(address));
+        if recalled.is_empty() {
+            return false;
+        }
+        candidates.extend(recalled);
+        let request = MetadataRequest::default().with_topics(Some(Vec::new()));
+        let Ok(response) = self.request_first(&candidates, &request, 12).await else {
+            return false;
+        };
+        let is_same =
+            response.cluster_id.as_deref() == Some(seen.id.as_str()) && !response.brokers.is_empty();
+        if is_same {
+            self.learn_brokers(&response);
+        }
+        is_same
+    }
+
+    /// For a new client that continues the work of others in this process, as a commit does. Its first request then does not
+    /// wait for the timeout of a retired bootstrap address.
+    pub async fn join_known_cluster(&self) {
+        if self.brokers().is_empty() {
+            self.recall_brokers().await;
+        }
+    }
+
+    pub(crate) fn with_fetch_session<T>(&self, broker: i32, call: impl FnOnce(&mut FetchSession) -> T) -> T {
+        call(self.known().fetch_sessions.entry(broker).or_default())
+    }
+
+    pub(crate) fn take_fetch_sessions(&self) -> BTreeMap<i32, FetchSession> {
+        std::mem::take(&mut self.known().fetch_sessions)
+    }
+
+    /// The ids of the brokers in the last metadata.
+    #[must_use]
+    pub fn brokers(&self) -> Vec<i32> {
         self.known().brokers.keys().copied().collect()
     }
 
@@ -235,7 +292,24 @@ impl KafkaCluster {
         request: &R,
         newest: i16,
     ) -> Result<R::Response, Error> {
-        let candidates = self.candidates();
+        let failure = match self.request_first(&self.candidates(), request, newest).await {
+            Err(error) if error.is_retriable() => error,
+            outcome => return outcome,
+        };
+        // Only now, because the bootstrap addresses may lead to another cluster by now, which a new job must get.
+        if !Box::pin(self.recall_brokers()).await {
+            return Err(failure);
+        }
+        self.request_first(&self.candidates(), request, newest).await
+    }
+
+    /// The first answer from any of these addresses.
+    async fn request_first<R: Request>(
+        &self,
+        candidates: &[String],
+        request: &R,
+        newest: i16,
+    ) -> Result<R::Response, Error> {
         let mut untried = candidates.iter();
         let mut in_flight = FuturesUnordered::new();
         let mut failure = Error::Unreachable("there are no addresses of Kafka brokers".to_owned());

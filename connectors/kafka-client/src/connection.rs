@@ -6,7 +6,7 @@ use crate::sasl::{self, Sasl};
 use crate::tls;
 use bytes::{BufMut, Bytes, BytesMut};
 use holdfast_runtime::ByteStream;
-use holdfast_runtime::tls::ClientTls;
+use holdfast_runtime::tls::{ClientTls, ReloadingTls};
 use kafka_protocol::messages::{ApiVersionsRequest, RequestHeader, ResponseHeader};
 use kafka_protocol::protocol::{
     Decodable, HeaderVersion, Request, StrBytes, VersionRange, encode_request_header_into_buffer,
@@ -53,10 +53,10 @@ impl ClientSettings {
     }
 }
 
-/// Settings, with what the first connection has read or fetched for them.
+/// Settings, with what earlier connections have read or fetched for them.
 pub(crate) struct ConnectionSetup {
     pub(crate) settings: Arc<ClientSettings>,
-    tls: Mutex<Option<Arc<ClientConfig>>>,
+    tls: Option<ReloadingTls>,
     /// A token, and when the next one is due.
     token: Mutex<Option<(String, Instant)>>,
 }
@@ -64,18 +64,17 @@ pub(crate) struct ConnectionSetup {
 impl ConnectionSetup {
     pub(crate) fn new(settings: Arc<ClientSettings>) -> Self {
         Self {
+            tls: settings.tls.clone().map(ReloadingTls::new),
             settings,
-            tls: Mutex::default(),
             token: Mutex::default(),
         }
     }
 
     async fn tls(&self) -> Result<Option<Arc<ClientConfig>>, Error> {
-        let mut config = self.tls.lock().await;
-        if let (None, Some(tls)) = (&*config, &self.settings.tls) {
-            *config = Some(Arc::new(tls::load(tls.clone(), ClientTls::load).await?));
+        match &self.tls {
+            Some(tls) => tls::load(tls.clone(), ReloadingTls::current).await.map(Some),
+            None => Ok(None),
         }
-        Ok(config.clone())
     }
 
     pub(crate) async fn token(&self, source: &TokenSource) -> Result<String, Error> {

@@ -1,8 +1,9 @@
 //! The consumer's requests: ListOffsets, OffsetForLeaderEpoch and Fetch.
 
-use crate::cluster::{KafkaCluster, Partition, TopicId, topic_name};
+use crate::cluster::{HEDGE_DELAY, KafkaCluster, Partition, TopicId, topic_name};
 use crate::cursor::RecordCursor;
 use crate::error::Error;
+use crate::fetch_session::SessionRequest;
 use kafka_protocol::ResponseError;
 use kafka_protocol::messages::fetch_request::{FetchPartition, FetchTopic};
 use kafka_protocol::messages::list_offsets_request::{ListOffsetsPartition, ListOffsetsTopic};
@@ -244,14 +245,85 @@ impl KafkaCluster {
         committed_only: bool,
         limits: FetchLimits,
     ) -> Result<FetchResult, Error> {
-        let partition = |start: &FetchPosition| {
+        let session = SessionRequest::sessionless(starts);
+        let fetched = self.fetch_once(leader, starts, session, committed_only, limits);
+        Ok(fetched.await?.1)
+    }
+
+    /// As [`Self::fetch`], for a caller that keeps fetching the same partitions, with one call for each broker at a time. It uses
+    /// a fetch session, in which the broker serves the partitions in turn. The result has every partition all the same.
+    ///
+    /// # Errors
+    /// As [`Self::fetch`].
+    pub async fn fetch_in_session(
+        &self,
+        leader: i32,
+        starts: &[FetchPosition],
+        committed_only: bool,
+        limits: FetchLimits,
+    ) -> Result<FetchResult, Error> {
+        use ResponseError::{FetchSessionIdNotFound, FetchSessionTopicIdError, InvalidFetchSessionEpoch};
+        loop {
+            let request = self.with_fetch_session(leader, |session| session.request(starts));
+            let is_incremental = request.is_incremental();
+            let error = match self
+                .fetch_once(leader, starts, request, committed_only, limits)
+                .await
+            {
+                Ok((id, mut result)) => {
+                    let is_throttled = !result.throttle.is_zero();
+                    self.with_fetch_session(leader, |session| {
+                        session.complete(id, &mut result.partitions, is_throttled);
+                    });
+                    return Ok(result);
+                }
+                Err(error) => error,
+            };
+            if error.code() == Some(FetchSessionIdNotFound) {
+                self.with_fetch_session(leader, |session| session.forget_id());
+            }
+            let is_of_session = matches!(
+                error.code(),
+                Some(FetchSessionIdNotFound | InvalidFetchSessionEpoch | FetchSessionTopicIdError)
+            );
+            if !(is_incremental && is_of_session) {
+                return Err(error);
+            }
+        }
+    }
+
+    /// Frees the places of this client's fetch sessions. A broker that does not answer at once evicts the session later.
+    pub async fn close_fetch_sessions(&self) {
+        let limits = FetchLimits {
+            wait: Duration::ZERO,
+            bytes_min: 0,
+            bytes_max: 0,
+            partition_bytes_max: 0,
+        };
+        let sessions = self.take_fetch_sessions();
+        let closing = sessions.iter().filter_map(|(broker, session)| {
+            Some(self.fetch_once(*broker, &[], session.closing_request()?, false, limits))
+        });
+        let _ = tokio::time::timeout(HEDGE_DELAY, futures::future::join_all(closing)).await;
+    }
+
+    /// Also returns the id of the session that the broker has granted, or zero.
+    async fn fetch_once(
+        &self,
+        leader: i32,
+        starts: &[FetchPosition],
+        session: SessionRequest<'_>,
+        committed_only: bool,
+        limits: FetchLimits,
+    ) -> Result<(i32, FetchResult), Error> {
+        let partition = |start: &&FetchPosition| {
             FetchPartition::default()
                 .with_partition(start.partition)
                 .with_current_leader_epoch(start.leader_epoch.unwrap_or(-1))
                 .with_fetch_offset(start.offset)
                 .with_partition_max_bytes(limits.partition_bytes_max)
         };
-        let topic = |starts: &[FetchPosition]| {
+        let topic = |starts: &[&FetchPosition]| {
             FetchTopic::default()
                 .with_topic(topic_name(&starts[0].topic))
                 .with_topic_id(starts[0].topic_id.unwrap_or_default())
@@ -263,9 +335,16 @@ impl KafkaCluster {
             .with_min_bytes(limits.bytes_min)
             .with_max_bytes(limits.bytes_max)
             .with_isolation_level(i8::from(committed_only))
-            // No fetch session: the whole question each time.
-            .with_session_epoch(-1)
-            .with_topics(starts.chunk_by(|a, b| a.topic == b.topic).map(topic).collect());
+            .with_session_id(session.id)
+            .with_session_epoch(session.epoch)
+            .with_topics(
+                session
+                    .changed
+                    .chunk_by(|a, b| a.topic == b.topic)
+                    .map(topic)
+                    .collect(),
+            )
+            .with_forgotten_topics_data(session.forgotten);
         // Version 13 names topics by their ids only.
         let has_ids = starts.iter().all(|start| start.topic_id.is_some());
         let newest = if has_ids { 13 } else { 12 };
@@ -302,9 +381,10 @@ impl KafkaCluster {
                 });
             }
         }
-        Ok(FetchResult {
+        let result = FetchResult {
             partitions: all,
             throttle,
-        })
+        };
+        Ok((response.session_id, result))
     }
 }

@@ -1,7 +1,7 @@
 //! TLS towards brokers: loads the configuration and performs the handshake.
 
 use crate::error::Error;
-use holdfast_runtime::tls::{ClientTls, ClientTlsError};
+use holdfast_runtime::tls::ClientTlsError;
 use holdfast_runtime::{ByteStream, NetStream};
 use rustls::ClientConfig;
 use rustls::pki_types::ServerName;
@@ -9,10 +9,10 @@ use std::sync::Arc;
 use tokio_rustls::TlsConnector;
 
 /// Reads the stores off the IO pool: a file may be on a slow mount.
-pub(crate) async fn load(
-    tls: ClientTls,
-    read: fn(&ClientTls) -> Result<ClientConfig, ClientTlsError>,
-) -> Result<ClientConfig, Error> {
+pub(crate) async fn load<S: Send + 'static, T: Send + 'static>(
+    tls: S,
+    read: fn(&S) -> Result<T, ClientTlsError>,
+) -> Result<T, Error> {
     let loaded = holdfast_runtime::blocking(move || read(&tls)).await;
     let loaded = loaded.map_err(|e| Error::Unreachable(format!("failed to read the TLS stores: {e}")))?;
     loaded.map_err(|e| Error::Settings(e.to_string()))

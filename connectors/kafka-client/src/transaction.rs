@@ -9,11 +9,11 @@ use kafka_protocol::messages::txn_offset_commit_request::{
     TxnOffsetCommitRequestPartition, TxnOffsetCommitRequestTopic,
 };
 use kafka_protocol::messages::{
-    AddOffsetsToTxnRequest, AddPartitionsToTxnRequest, DescribeTransactionsRequest, EndTxnRequest, GroupId,
-    InitProducerIdRequest, InitProducerIdResponse, ListGroupsRequest, ListTransactionsRequest,
-    OffsetFetchRequest, ProducerId, TransactionalId, TxnOffsetCommitRequest,
+    AddOffsetsToTxnRequest, AddPartitionsToTxnRequest, DescribeTransactionsRequest, EndTxnRequest,
+    FindCoordinatorRequest, GroupId, InitProducerIdRequest, InitProducerIdResponse, ListGroupsRequest,
+    ListTransactionsRequest, OffsetFetchRequest, ProducerId, TransactionalId, TxnOffsetCommitRequest,
 };
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 /// Precedes a mark in the metadata of an offset.
@@ -235,18 +235,37 @@ impl KafkaCluster {
         .await
     }
 
-    /// Whether [`Self::transactions`] works on all brokers that answer.
+    /// The brokers that may coordinate a transactional id with this prefix, or all if that is unknown. The others need not be
+    /// reachable.
     ///
     /// # Errors
-    /// If none answers.
-    pub async fn lists_transactions(&self) -> Result<bool, Error> {
+    /// If no broker answers.
+    pub async fn transaction_coordinators(&self, prefix: &str) -> Result<Vec<i32>, Error> {
         self.topics(Some(&[]), false).await?;
-        let asked = self
-            .brokers()
-            .into_iter()
-            .map(|id| self.supports::<ListTransactionsRequest>(id));
-        let answers = futures::future::join_all(asked).await;
-        Ok(!answers.contains(&Ok(false)))
+        let brokers = self.brokers();
+        if brokers.len() == 1 {
+            return Ok(brokers);
+        }
+        // Reading the leaders of `__transaction_state` would need another permission.
+        let request = FindCoordinatorRequest::default()
+            .with_key_type(1)
+            .with_coordinator_keys(probe_ids(prefix).map(|id| text(&id)).collect());
+        // Brokers before 3.0 take only one key, and list no transactions either.
+        let found = self.request_any(&request, 4).await;
+        let found = found.map(|response| response.coordinators).unwrap_or_default();
+        if found.is_empty() || found.iter().any(|coordinator| coordinator.error_code != 0) {
+            return Ok(brokers);
+        }
+        let coordinators: BTreeSet<i32> = found.iter().map(|coordinator| coordinator.node_id.0).collect();
+        Ok(Vec::from_iter(coordinators))
+    }
+
+    /// Whether [`Self::transactions`] works on all of these brokers that answer.
+    pub async fn lists_transactions(&self, brokers: &[i32]) -> bool {
+        let asked = brokers
+            .iter()
+            .map(|id| self.supports::<ListTransactionsRequest>(*id));
+        !futures::future::join_all(asked).await.contains(&Ok(false))
     }
 
     /// The groups on all brokers.
@@ -268,9 +287,9 @@ impl KafkaCluster {
         Ok(groups)
     }
 
-    /// Transactional ids on all brokers that answer, and the error of one that does not. Brokers from 3.0 on tell.
-    pub async fn transactions(&self, open_only: bool) -> (Vec<String>, Result<(), Error>) {
-        let mut complete = self.topics(Some(&[]), false).await.map(drop);
+    /// Transactional ids on those of these brokers that answer, and the error of one that does not. Brokers from 3.0 on tell.
+    pub async fn transactions(&self, brokers: &[i32], open_only: bool) -> (Vec<String>, Result<(), Error>) {
+        let mut complete = Ok(());
         let request = ListTransactionsRequest::default()
             .with_state_filters(Vec::from_iter(open_only.then(|| text("Ongoing"))));
         let list = async |broker| {
@@ -281,7 +300,7 @@ impl KafkaCluster {
             Ok(response.transaction_states)
         };
         let mut all = Vec::new();
-        for listed in futures::future::join_all(self.brokers().into_iter().map(&list)).await {
+        for listed in futures::future::join_all(brokers.iter().copied().map(&list)).await {
             match listed {
                 Ok(listed) => all.extend(listed.iter().map(|t| t.transactional_id.0.to_string())),
                 Err(error) => complete = Err(error),
@@ -316,6 +335,13 @@ impl KafkaCluster {
     }
 }
 
+/// Ids with 961 consecutive values of Java's `hashCode`. Kafka takes that modulo the partitions of `__transaction_state`, by
+/// default 50, so every partition gets one of them.
+fn probe_ids(prefix: &str) -> impl Iterator<Item = String> {
+    let digits = || ('A'..).take(31);
+    digits().flat_map(move |high| digits().map(move |low| format!("{prefix}{high}{low}")))
+}
+
 fn initialisation(transaction: Option<&str>, timeout: Duration) -> InitProducerIdRequest {
     InitProducerIdRequest::default()
         .with_transactional_id(transaction.map(transactional))
@@ -332,4 +358,22 @@ fn identity(response: &InitProducerIdResponse, purpose: &str) -> Result<Producer
         id: response.producer_id.0,
         epoch: response.producer_epoch,
     })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_probe_reaches_every_partition_of_the_transaction_log() {
+        let hash = |id: &str| {
+            id.bytes().fold(0_i32, |hash, byte| {
+                hash.wrapping_mul(31).wrapping_add(byte.into())
+            })
+        };
+        for partitions in [1, 3, 31, 50, 62, 400] {
+            let reached = probe_ids("shop-ab-").map(|id| hash(&id).unsigned_abs() % partitions);
+            assert_eq!(reached.collect::<BTreeSet<_>>().len(), partitions as usize);
+        }
+    }
 }

@@ -27,7 +27,7 @@ const CONCURRENT_REQUESTS: usize = 16;
 /// coordinates now answers from what it knew before.
 const LOSS_CONFIRMATIONS: u32 = 8;
 const LOSS_CONFIRMATION_DELAY: Duration = Duration::from_millis(400);
-/// Connections for commits are kept for so long. Then stores are read again, and those of ended jobs go.
+/// Connections for commits are kept for so long. Then those of ended jobs go, and the bootstrap addresses are asked again.
 const KEPT_FOR: Duration = Duration::from_secs(600);
 /// The first and the longest pause between two searches for zombies' transactions.
 const SWEEP_BACKOFF: Backoff = Backoff::from_millis(1_000, 10_000);
@@ -165,7 +165,13 @@ async fn mark(cluster: &KafkaCluster, group: &str) -> Result<Option<CheckpointId
 }
 
 /// The process's connections for commits: a sink is built again for each, and a login takes longer than the commit.
-fn kept(settings: &Arc<ClientSettings>) -> KafkaCluster {
+async fn kept(settings: &Arc<ClientSettings>) -> KafkaCluster {
+    let cluster = kept_or_new(settings);
+    cluster.join_known_cluster().await;
+    cluster
+}
+
+fn kept_or_new(settings: &Arc<ClientSettings>) -> KafkaCluster {
     static KEPT: Mutex<Vec<(Instant, KafkaCluster)>> = Mutex::new(Vec::new());
     let mut kept = KEPT.lock().unwrap_or_else(PoisonError::into_inner);
     kept.retain(|(since, _)| since.elapsed() < KEPT_FOR);
@@ -195,11 +201,10 @@ pub(super) fn commit(
         .iter()
         .map(PreparedTransaction::read)
         .collect::<Result<Vec<_>, _>>()?;
-    let cluster = kept(settings);
-    let lost = wait(
-        DEADLINE,
-        move || async move { commit_all(&cluster, prepared).await },
-    )?;
+    let settings = Arc::clone(settings);
+    let lost = wait(DEADLINE, move || async move {
+        commit_all(&kept(&settings).await, prepared).await
+    })?;
     let Some((first, outcome)) = lost.first() else {
         return Ok(());
     };
@@ -227,8 +232,13 @@ pub(super) fn commit(
 }
 
 /// Aborts what attempts before `attempt` have open. What their checkpoints list is committed by then.
-async fn abort_older(cluster: &KafkaCluster, job: &JobPrefix, attempt: AttemptId) -> Result<(), Error> {
-    let (open, complete) = cluster.transactions(true).await;
+async fn abort_older(
+    cluster: &KafkaCluster,
+    brokers: &[i32],
+    job: &JobPrefix,
+    attempt: AttemptId,
+) -> Result<(), Error> {
+    let (open, complete) = cluster.transactions(brokers, true).await;
     let older = open
         .iter()
         .filter(|name| job.attempt_of(name).is_some_and(|of| of < attempt));
@@ -241,12 +251,13 @@ async fn abort_older(cluster: &KafkaCluster, job: &JobPrefix, attempt: AttemptId
 /// marks' groups, and fencing them is what aborts.
 async fn newest_commit(
     cluster: &KafkaCluster,
+    brokers: &[i32],
     job: &JobPrefix,
     attempt: AttemptId,
     lists_transactions: bool,
 ) -> Result<Option<CheckpointId>, Error> {
     let names = if lists_transactions {
-        let (names, complete) = cluster.transactions(false).await;
+        let (names, complete) = cluster.transactions(brokers, false).await;
         complete.map(|()| names)?
     } else {
         cluster.groups().await?
@@ -281,13 +292,15 @@ pub(super) fn recover(
     attempt: AttemptId,
     restored: Option<CheckpointId>,
 ) -> Result<(), ConnectorError> {
-    let cluster = kept(settings);
+    let settings = Arc::clone(settings);
     let newest = wait(DEADLINE, move || async move {
-        let lists_transactions = cluster.lists_transactions().await?;
+        let cluster = kept(&settings).await;
+        let brokers = cluster.transaction_coordinators(job.as_str()).await?;
+        let lists_transactions = cluster.lists_transactions(&brokers).await;
         if lists_transactions {
-            abort_older(&cluster, &job, attempt).await?;
+            abort_older(&cluster, &brokers, &job, attempt).await?;
         }
-        newest_commit(&cluster, &job, attempt, lists_transactions).await
+        newest_commit(&cluster, &brokers, &job, attempt, lists_transactions).await
     })?;
     match newest.filter(|_| newest > restored) {
         None => Ok(()),
@@ -306,7 +319,12 @@ pub(super) async fn sweep(settings: Arc<ClientSettings>, job: JobPrefix, attempt
     loop {
         sleep(SWEEP_BACKOFF.delay(sweeps)).await;
         sweeps = sweeps.saturating_add(1);
-        if let Err(error) = abort_older(&kept(&settings), &job, attempt).await {
+        let cluster = kept(&settings).await;
+        let swept = async {
+            cluster.topics(Some(&[]), false).await?;
+            abort_older(&cluster, &cluster.brokers(), &job, attempt).await
+        };
+        if let Err(error) = swept.await {
             tracing::debug!(%error, "failed to search for transactions of earlier attempts; retrying");
         }
     }

@@ -16,6 +16,7 @@ use holdfast_dataflow::connector::{
     SourceReader, SplitDemand, SplitState,
 };
 use holdfast_dataflow::rejection::{RecordOrigin, Rejected, RejectionAction, RowOrigins};
+use holdfast_dataflow::resnapshot::SnapshotMarker;
 use holdfast_kafka_client::{KafkaCluster, KafkaRecord};
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -35,6 +36,9 @@ pub(super) const STARTUP_RETRY_TIMEOUT: Duration = Duration::from_secs(5);
 pub(super) const START_DEADLINE: Duration = Duration::from_secs(120);
 /// How long checkpoints keep the deleted partitions of a `topic-pattern`, whose topics may come and go for ever.
 const DELETED_KEPT_FOR: Duration = Duration::from_secs(3600);
+
+const UNORDERED_TRUNCATE: &str = "the message truncates its table, but the source reads several partitions, so the job cannot \
+    tell which rows came before it; use a topic with one partition, or skip the message with a 'dead-letter.table'";
 
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Status {
@@ -80,6 +84,8 @@ pub(super) struct KafkaReader {
     last_batch: Option<(usize, Arc<Vec<i64>>)>,
     /// Waits until the rows before its record are emitted.
     failure: Option<ConnectorError>,
+    /// Whether the next record is a truncate event whose first [`SourcePoll::Marker`] was returned.
+    has_announced_truncate: bool,
     /// What the last snapshot had, for when its checkpoint is complete.
     saved: CheckpointedPositions,
     /// Those of the last complete checkpoint, while a sink may still be writing its rows.
@@ -137,6 +143,7 @@ impl KafkaReader {
             continued_from,
             last_batch: None,
             failure: None,
+            has_announced_truncate: false,
             saved: CheckpointedPositions::new(),
             unwritten: CheckpointedPositions::new(),
         };
@@ -257,16 +264,33 @@ impl KafkaReader {
         } = &mut self.splits[split];
         let end = fetch_result.to;
         let has_envelopes = self.reading.changelog == Changelog::Retract;
-        let (mut work, mut bytes, mut waits) = (0, 0, false);
+        let is_only_partition = fetch_result.is_only_partition;
+        let (mut work, mut bytes, mut waits, mut truncates) = (0, 0, false, false);
         let walked = fetch_result.records.walk(|batch, record| {
             if !(position.next..position.stop).contains(&record.offset) {
                 return true;
             }
-            if work >= max_rows || bytes >= BATCH_BYTES_MAX {
+            if work >= max_rows || bytes >= BATCH_BYTES_MAX || truncates {
                 return false;
             }
-            let rows = match self.rows.push(batch, record) {
+            let outcome = match self.rows.push(batch, record) {
+                Ok(PushOutcome::Truncate) if !is_only_partition => {
+                    Err(ConnectorError::data(UNORDERED_TRUNCATE.to_owned()))
+                }
+                outcome => outcome,
+            };
+            let rows = match outcome {
                 Ok(PushOutcome::Rows(rows)) => rows,
+                // The rows before it are emitted first.
+                Ok(PushOutcome::Truncate) if work > 0 => return false,
+                Ok(PushOutcome::Truncate) => {
+                    truncates = true;
+                    self.has_announced_truncate = !self.has_announced_truncate;
+                    if self.has_announced_truncate {
+                        return false;
+                    }
+                    0
+                }
                 Ok(PushOutcome::AwaitsSchema) => {
                     waits = true;
                     return false;
@@ -324,6 +348,9 @@ impl KafkaReader {
         }
         if rows.num_rows() == 0 {
             self.failure.clone().map_or(Ok(()), Err)?;
+        }
+        if truncates {
+            return Ok(SourcePoll::Marker(SnapshotMarker::Truncate));
         }
         Ok(match waits && rows.num_rows() == 0 {
             true => SourcePoll::Pending(FALLBACK_POLL_INTERVAL),

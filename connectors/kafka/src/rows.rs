@@ -43,6 +43,8 @@ pub(super) enum PushOutcome {
     Rows(usize),
     /// A format has to fetch its schema first, and will wake the slot.
     AwaitsSchema,
+    /// It is a truncate event that the job can apply.
+    Truncate,
 }
 
 /// Builds the rows of fetched records.
@@ -111,10 +113,11 @@ impl RowAssembler {
         let deletes = self.layout.changelog == Changelog::Upsert && record.value.is_none();
         let values = match deletes {
             true => 1,
-            false => self
-                .value
-                .decode(record.value)
-                .map_err(|error| ConnectorError::data(error.to_string()).caused_by(error))?,
+            false => match self.value.decode(record.value) {
+                Ok(values) => values,
+                Err(error) if error.is_truncate() => return Ok(PushOutcome::Truncate),
+                Err(error) => return Err(ConnectorError::data(error.to_string()).caused_by(error)),
+            },
         };
         if self.has_values_only() || values == 0 {
             self.offsets.extend(std::iter::repeat_n(record.offset, values));

@@ -13,6 +13,10 @@ impl JobPrefix {
         Self(format!("{prefix}-{job}-"))
     }
 
+    pub(super) fn as_str(&self) -> &str {
+        &self.0
+    }
+
     /// The attempt that an id belongs to, if it is this job's.
     pub(super) fn attempt_of(&self, name: &str) -> Option<AttemptId> {
         let (attempt, _) = name.strip_prefix(&self.0)?.split_once('-')?;

@@ -2,43 +2,36 @@
 
 use super::client::{RedisAddress, RedisEndpoint};
 use holdfast_runtime::ByteStream;
-use holdfast_runtime::tls::ClientTls;
+use holdfast_runtime::tls::{ClientTls, ReloadingTls};
 use redis::aio::MultiplexedConnection;
 use redis::{AsyncConnectionConfig, ErrorKind, RedisConnectionInfo, RedisError, RedisResult};
 use rustls::ClientConfig;
 use rustls::pki_types::ServerName;
 use std::io;
 use std::sync::Arc;
-use tokio::sync::OnceCell;
 use tokio_rustls::TlsConnector;
 use tokio_util::task::AbortOnDropHandle;
 
-/// The TLS of a table. Its stores are read before the first connection.
-pub(super) struct RedisTls {
-    stores: ClientTls,
-    config: OnceCell<Arc<ClientConfig>>,
-}
+/// The TLS of a table.
+pub(super) struct RedisTls(ReloadingTls);
 
 impl RedisTls {
     pub(super) fn new(stores: ClientTls) -> Self {
-        Self {
-            stores,
-            config: OnceCell::new(),
-        }
+        Self(ReloadingTls::new(stores))
     }
 
     async fn load(&self) -> RedisResult<Arc<ClientConfig>> {
-        let stores = self.stores.clone();
-        let loaded = holdfast_runtime::blocking(move || stores.load())
+        let stores = self.0.clone();
+        let loaded = holdfast_runtime::blocking(move || stores.current())
             .await
             .map_err(io::Error::other)?;
-        loaded.map(Arc::new).map_err(|error| tls_failure(&error))
+        loaded.map_err(|error| tls_failure(&error))
     }
 
     async fn wrap(&self, host: &str, stream: impl ByteStream + 'static) -> RedisResult<Box<dyn ByteStream>> {
-        let config = self.config.get_or_try_init(|| self.load()).await?;
+        let config = self.load().await?;
         let name = ServerName::try_from(host.to_owned()).map_err(|error| tls_failure(&error))?;
-        match TlsConnector::from(Arc::clone(config)).connect(name, stream).await {
+        match TlsConnector::from(config).connect(name, stream).await {
             Ok(stream) => Ok(Box::new(stream)),
             Err(error) if error.get_ref().is_some_and(|cause| cause.is::<rustls::Error>()) => {
                 Err(tls_failure(&error))

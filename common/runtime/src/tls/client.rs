@@ -13,6 +13,9 @@ use std::time::{Duration, Instant};
 /// Long enough for all subtasks of a deployment, and so short that a new authority needs no restart.
 const SYSTEM_ROOTS_TTL: Duration = Duration::from_secs(5);
 
+/// Connections that open together share one reading of the stores, because a keystore's key derivation is slow by design.
+const STORES_TTL: Duration = Duration::from_secs(1);
+
 /// The certificate authorities that the operating system trusts. They are in hundreds of files, so they are cached.
 #[must_use]
 pub fn system_roots() -> Vec<CertificateDer<'static>> {
@@ -61,7 +64,7 @@ pub(super) fn with_verifier(
 pub enum StoreSource {
     /// Inline PEM.
     Text(String),
-    /// A PEM, JKS or PKCS#12 file, which is read before the first connection.
+    /// A PEM, JKS or PKCS#12 file, which is read when a connection opens.
     File {
         /// Its path.
         path: String,
@@ -81,6 +84,54 @@ pub struct ClientTls {
     pub key_password: String,
     /// Disables hostname verification.
     pub any_host: bool,
+}
+
+/// Stores that are read again for new connections, so that a renewed certificate needs no restart. Clones share what was read.
+#[derive(Clone)]
+pub struct ReloadingTls {
+    stores: Arc<ClientTls>,
+    last: Arc<Mutex<Option<LoadedStores>>>,
+}
+
+struct LoadedStores {
+    read_at: Instant,
+    config: Arc<ClientConfig>,
+}
+
+impl ReloadingTls {
+    /// Reads nothing yet.
+    #[must_use]
+    pub fn new(stores: ClientTls) -> Self {
+        Self {
+            stores: Arc::new(stores),
+            last: Arc::default(),
+        }
+    }
+
+    /// The configuration for a new connection. It blocks as [`ClientTls::load`] does. Stores that cannot be read, as in the
+    /// middle of a renewal, leave the last configuration in use.
+    ///
+    /// # Errors
+    /// If the stores were never readable.
+    pub fn current(&self) -> Result<Arc<ClientConfig>, ClientTlsError> {
+        let mut last = self.last.lock();
+        if let Some(fresh) = last.as_ref().filter(|last| last.read_at.elapsed() < STORES_TTL) {
+            return Ok(Arc::clone(&fresh.config));
+        }
+        let config = match (self.stores.load(), last.take()) {
+            (Ok(config), _) => Arc::new(config),
+            (Err(error), Some(former)) => {
+                tracing::warn!("{error}; connections use the certificates that were read before");
+                former.config
+            }
+            (Err(error), None) => return Err(error),
+        };
+        *last = Some(LoadedStores {
+            read_at: Instant::now(),
+            config: Arc::clone(&config),
+        });
+        Ok(config)
+    }
 }
 
 /// Why a [`ClientTls`] cannot be loaded.

@@ -11,7 +11,7 @@ pub(crate) mod listener;
 mod subject;
 mod verifier;
 
-pub use client::{ClientTls, ClientTlsError, StoreSource};
+pub use client::{ClientTls, ClientTlsError, ReloadingTls, StoreSource};
 pub use context::{TlsContext, is_certificate_rejection};
 pub use verifier::ServerCheck;
 

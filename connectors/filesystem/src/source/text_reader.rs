@@ -28,6 +28,7 @@ use holdfast_dataflow::connector::{
     ConnectorError, SourceBatch, SourceContext, SourcePoll, SourceReader, SplitDemand, SplitState,
 };
 use holdfast_dataflow::rejection::RowOrigins;
+use holdfast_dataflow::resnapshot::SnapshotMarker;
 use holdfast_formats::{BadRecord, Consumed, LineEnds, ParseFailure, TextCodec, TextDecoder};
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
@@ -70,6 +71,8 @@ pub(super) struct TextFileReader {
     origins: Option<RowOrigins>,
     /// See [`DetachableReader::take_changed`].
     changed: Option<Vec<usize>>,
+    /// Whether the next record is a truncate event whose first [`SourcePoll::Marker`] was returned.
+    has_announced_truncate: bool,
 }
 
 /// What reading a split for one poll came to.
@@ -80,6 +83,8 @@ enum ReadProgress {
     Finished,
     /// The split is at its end for now.
     Idle,
+    /// No rows are there, and a truncate event's marker is due.
+    Truncate,
 }
 
 impl TextFileReader {
@@ -109,6 +114,7 @@ impl TextFileReader {
             next_scan_ms: 0,
             origins: None,
             changed: None,
+            has_announced_truncate: false,
         };
         if reader.table.monitor.is_some() {
             reader.restore_watched(restored)?;
@@ -301,6 +307,17 @@ impl TextFileReader {
                 {
                     Ok(decoded) => decoded,
                     Err(bad) => {
+                        if let Some(event) = bad.record.filter(|_| self.decoder.take_truncate_event()) {
+                            split.take(stream, event.before);
+                            if self.decoder.rows() > 0 {
+                                return Ok(ReadProgress::More);
+                            }
+                            if self.has_announced_truncate {
+                                split.take(stream, event.extent);
+                            }
+                            self.has_announced_truncate = !self.has_announced_truncate;
+                            return Ok(ReadProgress::Truncate);
+                        }
                         work += skip_rejected(&self.context, stream, split, bad)?;
                         rejected += 1;
                         if rejected >= max_rows.max(REJECTED_PER_POLL_MIN) || work >= SOURCE_POLL_BYTES_MAX {
@@ -508,6 +525,7 @@ impl TextFileReader {
         let rows = self.rows(index)?;
         match (step, self.table.monitor) {
             (ReadProgress::More, _) => {}
+            (ReadProgress::Truncate, _) => return Ok(SourcePoll::Marker(SnapshotMarker::Truncate)),
             (ReadProgress::Idle, Some(_)) => self.rest(index),
             (ReadProgress::Finished | ReadProgress::Idle, _) => {
                 self.finish(index);

@@ -2,9 +2,10 @@
 
 use super::message::{AvroCodec, AvroDecoder, AvroEncoder};
 use crate::builder::batch::RowBatchBuilder;
-use crate::builder::column::ColumnValues;
+use crate::builder::column::{ColumnBuilder, ColumnValues};
 use crate::cdc::envelope::{ChangeAction, DEBEZIUM};
 use crate::cdc::images::{self, Image, ImageOptions, ImageRules};
+use crate::cdc::truncation::{SOURCE_FIELDS, TableName, TruncateRule, is_truncate};
 use crate::error::DecodeError;
 use crate::format::{Format, Medium};
 use crate::message::{DecodeMessage, EncodeMessages, MessageFactory, MessageSpec};
@@ -27,6 +28,8 @@ const NAME: &str = "debezium-avro-confluent";
 const BEFORE: usize = 0;
 const AFTER: usize = 1;
 const OP: usize = 2;
+/// Only in the envelopes of a source that may apply truncate events.
+const SOURCE: usize = 3;
 
 pub(crate) struct DebeziumAvroFormat;
 
@@ -57,8 +60,16 @@ impl Format for DebeziumAvroFormat {
     fn message_factory(&self, spec: MessageSpec<'_>) -> Result<Arc<dyn MessageFactory>, ConnectorError> {
         let table = &spec.options.table().name;
         let confluent_options = spec.options.with_alias("avro-confluent", NAME);
+        let truncates = TruncateRule::of(spec.options);
+        let mut fields = envelope(&spec.schema).fields().to_vec();
+        if truncates.is_some() {
+            let source = nested::row(SOURCE_FIELDS.into_iter().map(|name| (name, DataType::Utf8)));
+            fields.push(Arc::new(Field::new("source", source, true)));
+        }
+        let envelopes = Arc::new(Schema::new(fields));
         Ok(Arc::new(DebeziumAvroFactory {
-            codec: AvroCodec::confluent(table, &confluent_options, &envelope(&spec.schema), spec.subject)?,
+            codec: AvroCodec::confluent(table, &confluent_options, &envelopes, spec.subject)?,
+            truncates,
             images: ImageOptions::new(spec.options, Some(NAME))?,
             schema: spec.schema,
         }))
@@ -69,6 +80,7 @@ struct DebeziumAvroFactory {
     /// Of the envelopes.
     codec: Arc<AvroCodec>,
     images: ImageOptions,
+    truncates: Option<TruncateRule>,
     schema: SchemaRef,
 }
 
@@ -77,6 +89,7 @@ impl MessageFactory for DebeziumAvroFactory {
         AnyDecoder::DebeziumAvro(DebeziumAvroDecoder {
             envelopes: AvroDecoder::new(self.codec.clone(), &[], wake),
             changes: ChangeExtractor::new(self.schema.clone(), self.images.clone(), unread),
+            truncates: self.truncates.clone(),
         })
     }
 
@@ -92,6 +105,7 @@ impl MessageFactory for DebeziumAvroFactory {
 pub struct DebeziumAvroDecoder {
     envelopes: AvroDecoder,
     changes: ChangeExtractor,
+    truncates: Option<TruncateRule>,
 }
 
 impl DecodeMessage for DebeziumAvroDecoder {
@@ -103,7 +117,14 @@ impl DecodeMessage for DebeziumAvroDecoder {
         let envelopes_before = self.envelopes.rows();
         self.envelopes.decode_message(message)?;
         if self.envelopes.rows() > envelopes_before {
-            self.changes.extract(self.envelopes.builder())?;
+            let envelopes = self.envelopes.builder();
+            if let Some(rule) = self.truncates.as_mut().filter(|rule| rule.is_enabled()) {
+                rule.note(table_of(envelopes, envelopes_before));
+                if is_truncate(text_at(&envelopes.columns[OP], envelopes_before)) {
+                    return Err(rule.outcome());
+                }
+            }
+            self.changes.extract(envelopes)?;
         }
         Ok(())
     }
@@ -126,6 +147,22 @@ impl DecodeMessage for DebeziumAvroDecoder {
             self.changes.finish(&envelopes).map_err(in_envelope)?,
             ignored_errors,
         ))
+    }
+}
+
+/// A value of a `STRING` column; empty for NULL.
+fn text_at(column: &ColumnBuilder, row: usize) -> &[u8] {
+    match &column.values {
+        ColumnValues::Text(texts) => texts.get(row),
+        _ => &[],
+    }
+}
+
+/// The table that an envelope's `source` names.
+fn table_of(envelopes: &RowBatchBuilder, row: usize) -> TableName<'_> {
+    match &envelopes.columns[SOURCE].values {
+        ColumnValues::Nested(source) => std::array::from_fn(|index| text_at(&source.columns[index], row)),
+        _ => [b""; 3],
     }
 }
 
@@ -217,10 +254,7 @@ impl ChangeExtractor {
     /// Notes the rows of the newest envelope.
     fn extract(&mut self, envelopes: &mut RowBatchBuilder) -> Result<(), DecodeError> {
         let newest = envelopes.rows() - 1;
-        let word = match &envelopes.columns[OP].values {
-            ColumnValues::Text(words) => words.get(newest),
-            _ => &[],
-        };
+        let word = text_at(&envelopes.columns[OP], newest);
         let action = DEBEZIUM.action(word)?;
         let is_snapshot = word == DEBEZIUM.snapshot_op.as_bytes();
         let image = |half: usize| match &envelopes.columns[half].values {

@@ -54,6 +54,8 @@ pub(crate) const CONFLUENT_OPTIONS: OptionTable = option_table! { "avro-confluen
 pub(crate) const CONFLUENT_PROPERTIES: OptionTable = option_table! { "avro-confluent-properties":
     Used ["basic.auth.user.info", "bearer.auth.token", "ssl.truststore.location", "ssl.truststore.password",
         "ssl.keystore.location", "ssl.keystore.password", "ssl.key.password"], "The same as the options above";
+    Used ["auto.register.schemas"],
+        "With `false`, a sink looks its schema up under the subject instead of registering it, so it needs no write permission.";
     Used ["bearer.auth.logical.cluster", "bearer.auth.identity.pool.id"], "What Confluent Cloud needs beside a token";
     Used ["basic.auth.credentials.source"], "`USER_INFO` or `URL`",
         needs ["basic.auth.credentials.source"] = ["USER_INFO", "URL"];

@@ -118,6 +118,8 @@ pub(super) struct SchemaRegistry {
     /// What Confluent Cloud needs next to a bearer token.
     headers: HeaderMap,
     tls: ClientTls,
+    /// `auto.register.schemas`: whether a sink registers its schema, or only looks it up.
+    registers_schemas: bool,
     /// What the names of its options begin with in the table, such as `value.avro-confluent`.
     options: String,
     pub deadline: Duration,
@@ -147,6 +149,8 @@ impl SchemaRegistry {
             credentials: RegistryCredentials::new(options)?,
             headers: bearer_headers(options)?,
             tls: tls(options),
+            registers_schemas: setting(options, "auto.register.schemas")
+                .is_none_or(|value| !value.trim().eq_ignore_ascii_case("false")),
             options: options.key("avro-confluent"),
             deadline: RETRY_TIMEOUT,
         })
@@ -157,10 +161,7 @@ impl SchemaRegistry {
             let response = session
                 .request(&["schemas", "ids", &id.to_string()], None)
                 .await?;
-            // Any other server answers 404 too. That is a wrong URL, and no fault of the message.
-            if response.status == StatusCode::NOT_FOUND
-                && !matches!(response.body["error_code"].as_u64(), None | Some(404))
-            {
+            if response.status == StatusCode::NOT_FOUND && response.is_of_registry() {
                 return Ok(Err(SchemaError::NotFound {
                     registry: session.registry.to_string(),
                 }));
@@ -175,13 +176,23 @@ impl SchemaRegistry {
         })
     }
 
-    /// The id of a schema, which the subject may have already.
+    /// The id of a schema, which the subject may have already, and must have if the table registers no schemas.
     pub(super) fn register(self: &Arc<Self>, subject: &str, schema: &str, wake: &Wake) -> RegistryCall<u32> {
         let (subject, body) = (subject.to_owned(), json!({ "schema": schema }).to_string());
         self.call(wake, async move |session| {
-            let reply = session
-                .request(&["subjects", &subject, "versions"], Some(&body))
-                .await?;
+            let registry = &session.registry;
+            // A lookup is a POST too, but needs only the permission to read the subject.
+            let path = ["subjects", subject.as_str(), "versions"];
+            let path = if registry.registers_schemas { &path[..] } else { &path[..2] };
+            let reply = session.request(path, Some(&body)).await?;
+            let is_missing = reply.status == StatusCode::NOT_FOUND && reply.is_of_registry();
+            if is_missing && !registry.registers_schemas {
+                return Err(ConnectorError::definition(format!(
+                    "{registry} does not have the table's schema under subject '{subject}', and auto.register.schemas is \
+                     false; register the schema there, or put a registered one into '{}.schema'",
+                    registry.options
+                )));
+            }
             let reply = session.accepted(&format!("the table's schema for subject '{subject}'"), reply)?;
             let id = reply["id"].as_u64().and_then(|id| id.try_into().ok());
             id.ok_or_else(|| session.unexpected_response())
@@ -295,6 +306,13 @@ struct RegistryResponse {
     body: Value,
 }
 
+impl RegistryResponse {
+    /// Whether a registry has refused the request. Any other server answers 404 too, which means that the URL is wrong.
+    fn is_of_registry(&self) -> bool {
+        !matches!(self.body["error_code"].as_u64(), None | Some(404))
+    }
+}
+
 impl RegistrySession {
     /// Posts `body`, or gets. Repeats the request while the registry is away or overloaded.
     async fn request(&self, path: &[&str], body: Option<&str>) -> Result<RegistryResponse, ConnectorError> {
@@ -376,7 +394,11 @@ impl RegistrySession {
         let RegistryResponse { status, body } = response;
         let advice = match status.as_u16() {
             200..300 => return Ok(body),
-            401 | 403 => "check 'avro-confluent.basic-auth.user-info' or 'avro-confluent.bearer-auth.token'",
+            401 => "check 'avro-confluent.basic-auth.user-info' or 'avro-confluent.bearer-auth.token'",
+            403 => {
+                "check 'avro-confluent.basic-auth.user-info' or 'avro-confluent.bearer-auth.token'; a sink whose user may \
+                 only read needs 'avro-confluent.properties.auto.register.schemas' = 'false'"
+            }
             409 | 422 => {
                 "set a compatible schema in 'avro-confluent.schema', or use another 'avro-confluent.subject'"
             }

@@ -68,6 +68,8 @@ pub struct RowBatchBuilder {
     pub(crate) snapshot_rows: u64,
     /// Of the last such row, if it is of Debezium's initial snapshot.
     pub(crate) snapshot_part: Option<crate::cdc::SnapshotPart>,
+    /// Whether the record of a file at which decoding has last stopped is a truncate event.
+    pub(crate) is_at_truncate_event: bool,
     /// Line of the current record, for warnings.
     pub(crate) line: u64,
     /// Of a file's rows.
@@ -99,6 +101,7 @@ impl RowBatchBuilder {
             kinds: Vec::new(),
             snapshot_rows: 0,
             snapshot_part: None,
+            is_at_truncate_event: false,
             line: 1,
             row_lines: RowLines::default(),
             has_ignored_error: false,

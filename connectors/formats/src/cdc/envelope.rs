@@ -7,6 +7,7 @@
 
 use super::connect::{SourceDatabase, ValueEncoding};
 use super::images::ImageOptions;
+use super::truncation::{TruncateRule, is_truncate};
 use crate::error::DecodeError;
 use crate::{MetadataError, json};
 use arrow::datatypes::{DataType, Field};
@@ -221,10 +222,11 @@ impl Envelope {
         known.map(|(_, action)| *action).ok_or_else(|| {
             let op_codes: Vec<&str> = self.actions.iter().map(|(op_code, _)| *op_code).collect();
             let (field, op_code) = (self.action_field, String::from_utf8_lossy(op_code));
-            if matches!(&*op_code, "t" | "T" | "TRUNCATE") {
+            if is_truncate(op_code.as_bytes()) {
                 return DecodeError::InvalidChange(format!(
                     "the message's '{field}' is '{op_code}': the table was truncated, and the message does not name the rows to retract; \
-                     empty the results, and start the job from a position after this message"
+                     empty the results, and start the job from a position after this message. With a PRIMARY KEY and \
+                     'table.exec.source.cdc-events-duplicate', and without a TTL, a job applies such a message itself"
                 ));
             }
             DecodeError::InvalidChange(format!(
@@ -257,6 +259,8 @@ pub(crate) struct EnvelopeOptions {
     /// Metadata columns, with their indexes.
     pub metadata: Vec<(usize, MetadataField)>,
     pub images: ImageOptions,
+    /// `None` if a truncate event is a bad record.
+    pub truncates: Option<TruncateRule>,
 }
 
 impl EnvelopeOptions {
@@ -270,8 +274,10 @@ impl EnvelopeOptions {
                 includes.push((field, Regex::new(&format!("^(?:{pattern})$")).map_err(invalid)?));
             }
         }
+        let skips_bad_records = options.flag("json.ignore-parse-errors")?;
         Ok(Self {
             envelope,
+            truncates: TruncateRule::of(options).filter(|_| !skips_bad_records),
             includes_schema: options.flag("json.schema-include")?,
             includes,
             metadata: Vec::new(),

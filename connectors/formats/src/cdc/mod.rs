@@ -5,6 +5,7 @@ pub(crate) mod connect;
 pub(crate) mod envelope;
 pub(crate) mod images;
 pub(crate) mod reader;
+pub(crate) mod truncation;
 
 use crate::FileCodec;
 use crate::format::{Format, Medium};

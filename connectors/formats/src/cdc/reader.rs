@@ -4,6 +4,7 @@ use super::SnapshotPart;
 use super::connect::{self, ConnectSchemas, SourceDatabase, ValueEncoding};
 use super::envelope::{CdcDialect, ChangeAction, EnvelopeBody, EnvelopeOptions, MetadataType};
 use super::images::{self, Image, ImageRules};
+use super::truncation::{TruncateRule, is_truncate, text_of};
 use crate::builder::column::ColumnValues;
 use crate::builder::nested::inner_fields;
 use crate::error::DecodeError;
@@ -64,6 +65,8 @@ impl EnvelopeReader {
             ],
         };
         let included = options.includes.iter().map(|(field, _)| *field);
+        let names_table = options.truncates.is_some() && envelope.dialect != CdcDialect::Debezium;
+        let included = included.chain(["database", "table"].into_iter().filter(|_| names_table));
         for name in included.chain(options.metadata.iter().map(|(_, metadata)| metadata.field)) {
             if !names.contains(&name) {
                 names.push(name);
@@ -176,10 +179,16 @@ impl EnvelopeReader {
             ));
             return Err(ObjectError::Rejected(reason));
         };
+        if is_truncate(op_code)
+            && let Some(rule) = self.note_table(parts)
+        {
+            return Err(ObjectError::Rejected(rule.outcome()));
+        }
         let action = envelope.action(op_code).map_err(ObjectError::Rejected)?;
         if action == ChangeAction::Nothing {
             return Ok(());
         }
+        self.note_table(parts);
         match envelope.body {
             EnvelopeBody::BeforeAndAfter => return self.change(action, parts[NEW], parts[OLD], parts, rows),
             EnvelopeBody::Data => return self.data_change(action, parts[NEW], parts[OLD], parts, rows),
@@ -198,6 +207,18 @@ impl EnvelopeReader {
             let old = old.next().map(|(_, old)| old);
             self.data_change(action, Some(new), old, parts, rows)
         })
+    }
+
+    /// Notes the table that a message names, if the job applies truncate events.
+    fn note_table(&mut self, parts: &EnvelopeParts<'_>) -> Option<&TruncateRule> {
+        self.options.truncates.as_ref().filter(|rule| rule.is_enabled())?;
+        if self.options.envelope.dialect != CdcDialect::Debezium {
+            let [database, table] = ["database", "table"].map(|name| text_of(self.field(parts, name)));
+            self.options.truncates.as_mut()?.note([database, b"", table]);
+        } else if let Some(source) = object(parts[SOURCE]) {
+            self.options.truncates.as_mut()?.note_source(source);
+        }
+        self.options.truncates.as_ref()
     }
 
     /// What happens to one row of Canal or Maxwell, which leave out the columns that the binlog lacks.

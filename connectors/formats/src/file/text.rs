@@ -168,6 +168,11 @@ pub trait TextDecoder: Send {
         std::mem::take(&mut self.builder().snapshot_rows)
     }
 
+    /// Whether the last [`ParseFailure`] is no fault, but a [`crate::DecodeError::Truncate`]. Call it once per failure.
+    fn take_truncate_event(&mut self) -> bool {
+        std::mem::take(&mut self.builder().is_at_truncate_event)
+    }
+
     /// The buffered rows, and the number of records whose errors were ignored.
     fn flush(&mut self) -> Result<(RecordBatch, u64), ConnectorError> {
         self.builder().finish()

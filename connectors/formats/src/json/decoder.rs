@@ -87,6 +87,7 @@ impl JsonDecoder {
     #[cold]
     fn bad_record(&mut self, rows: usize, reason: DecodeError, record: BadRecord) -> ParseFailure {
         self.columns.truncate(rows);
+        self.columns.is_at_truncate_event = reason.is_truncate();
         ParseFailure {
             line: self.columns.line,
             reason: reason.to_string(),
@@ -123,10 +124,14 @@ impl JsonDecoder {
         self.template.observe(line, &self.fields, &self.columns.columns);
         let mut at = scan::blanks(line, 0);
         if line.get(at) == Some(&b'{') {
-            at = scan::blanks(line, self.take_row(line, at)?);
+            let end = self.take_row(line, at).map_err(|error| {
+                let is_alone = scan::value(line, at).is_ok_and(|end| scan::blanks(line, end) == line.len());
+                if is_alone { error } else { among_others(error) }
+            })?;
+            at = scan::blanks(line, end);
         }
         if at < line.len() {
-            self.rest_of_line(line, at)
+            self.rest_of_line(line, at).map_err(among_others)
         } else {
             Ok(())
         }
@@ -520,6 +525,18 @@ impl DecodeMessage for JsonDecoder {
     #[inline]
     fn builder(&mut self) -> &mut RowBatchBuilder {
         &mut self.columns
+    }
+}
+
+/// The error of an object that shares its record. A reader skips the whole record of a truncate event, and would lose the others.
+#[cold]
+fn among_others(error: DecodeError) -> DecodeError {
+    match error.is_truncate() {
+        true => DecodeError::InvalidChange(
+            "a truncate event shares its line or message with other JSON; write it as a record of its own"
+                .to_owned(),
+        ),
+        false => error,
     }
 }
 

@@ -99,6 +99,7 @@ impl KafkaFetcher {
             .map(|topic| (topic.name.clone(), topic.id))
             .collect();
         known.partitions = topics.iter().map(|topic| topic.partitions.len()).sum();
+        self.table_partitions.set(known.partitions);
         self.observe(&topics).await
     }
 

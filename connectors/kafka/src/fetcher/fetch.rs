@@ -144,7 +144,7 @@ impl KafkaFetcher {
         let reading = &self.reading;
         let answer = self
             .cluster
-            .fetch(leader, &starts, reading.committed_only, reading.limits)
+            .fetch_in_session(leader, &starts, reading.committed_only, reading.limits)
             .await;
         let Some(answer) = self.tolerate(answer)? else {
             for start in &starts {
@@ -280,6 +280,7 @@ impl KafkaFetcher {
                 to: *position,
                 is_idle: reset.is_none() && from.next >= fetched.high_watermark,
                 high_watermark: fetched.high_watermark,
+                is_only_partition: self.table_partitions.get() == 1,
                 at: Instant::now(),
             }
         })

@@ -34,6 +34,8 @@ pub(super) struct PartitionFetch {
     pub(super) is_idle: bool,
     /// The offset behind the partition's newest record.
     pub(super) high_watermark: i64,
+    /// Whether the table has no other partition, also in other subtasks.
+    pub(super) is_only_partition: bool,
     pub(super) at: Instant,
 }
 
@@ -62,6 +64,8 @@ pub(super) struct KafkaFetcher {
     partitions: RefCell<BTreeMap<TopicPartition, PartitionState>>,
     /// How many splits the reader was given.
     splits: Cell<usize>,
+    /// How many partitions the table's topics had in the last metadata.
+    table_partitions: Cell<usize>,
     last_error: RefCell<Option<Error>>,
     /// By topic: its `delete.retention.ms` if that can be read, and when it was asked for.
     delete_retentions: RefCell<BTreeMap<String, (Option<u64>, Instant)>>,
@@ -86,6 +90,7 @@ impl KafkaFetcher {
             paused,
             partitions: RefCell::default(),
             splits: Cell::default(),
+            table_partitions: Cell::default(),
             last_error: RefCell::default(),
             delete_retentions: RefCell::default(),
             rotation: Cell::default(),
@@ -120,6 +125,7 @@ impl KafkaFetcher {
             self.send(FetcherEvent::Failed(error)).await;
         };
         tokio::join!(read, Box::pin(self.commit_progress(progress)));
+        Box::pin(self.cluster.close_fetch_sessions()).await;
     }
 
     async fn send(&self, arrival: FetcherEvent) {

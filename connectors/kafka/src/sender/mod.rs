@@ -176,11 +176,12 @@ impl KafkaSender {
         }
         if self.names.is_some() && self.context.subtask == 0 {
             self.call(async |cluster| {
-                let lists = cluster
-                    .with_retries(async || cluster.lists_transactions().await)
-                    .await;
                 // Other calls report a broker that cannot be asked.
-                Ok(SenderEvent::ListsTransactions(lists.unwrap_or(true)))
+                let _ = cluster
+                    .with_retries(async || cluster.topics(Some(&[]), false).await)
+                    .await;
+                let lists = cluster.lists_transactions(&cluster.brokers()).await;
+                Ok(SenderEvent::ListsTransactions(lists))
             });
         }
         loop {

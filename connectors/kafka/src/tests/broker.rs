@@ -70,7 +70,10 @@ impl KafkaHarness {
     }
 
     fn open_transactions(&self) -> Vec<String> {
-        let (mut names, complete) = self.ask(async |cluster| Ok(cluster.transactions(true).await));
+        let (mut names, complete) = self.ask(async |cluster| {
+            let brokers = cluster.transaction_coordinators("").await?;
+            Ok(cluster.transactions(&brokers, true).await)
+        });
         complete.unwrap();
         names.retain(|name| name.contains(&self.job.to_string()));
         names

@@ -1,4 +1,4 @@
-//! The hash of a key for [`holdfast_dataflow::resnapshot::KeyChecksum`]. A CDC source computes it from its database's text, and a
+//! The hash of a key for [`holdfast_dataflow::resnapshot::KeyChecksum`]. A source computes it from its database's text, and a
 //! sink from that of another database, so it ignores what columns commonly change. Checkpoints store its sums. Pure.
 
 use xxhash_rust::xxh3::xxh3_64_with_seed;

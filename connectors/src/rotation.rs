@@ -1,0 +1,93 @@
+//! Restarts a blocked sink when a file that its options refer to has changed.
+//!
+//! Every attempt, dry run and commit reads `${file:…}` anew, and a refused login ends them, so they follow a rotated secret by
+//! themselves. Only a blocked sink would keep trying the old one.
+
+use holdfast_dataflow::connector::{ConnectorError, SinkContext};
+use holdfast_dataflow::rejection::{BLOCKED_RETRY_INTERVAL, RecordOrigin};
+use holdfast_runtime::io_pool;
+use std::sync::{Arc, OnceLock};
+
+/// Watches the files of one writer. The default watches nothing.
+#[derive(Default)]
+pub(crate) struct SecretWatch(Arc<OnceLock<ConnectorError>>);
+
+impl SecretWatch {
+    /// While no row is at fault for the sink's being blocked, calls `changed_option`, which may block. It returns an option whose
+    /// value is no longer the writer's.
+    pub(crate) fn start(
+        table: String,
+        context: &SinkContext,
+        changed_option: impl Fn() -> Option<String> + Send + Sync + 'static,
+    ) -> Self {
+        let watch = Self::default();
+        let failure = Arc::downgrade(&watch.0);
+        let (rejections, wake) = (Arc::clone(&context.rejections), context.wake.clone());
+        let changed_option = Arc::new(changed_option);
+        io_pool::spawn(move || async move {
+            loop {
+                tokio::time::sleep(BLOCKED_RETRY_INTERVAL).await;
+                let Some(failure) = failure.upgrade() else { return };
+                let Some((RecordOrigin::Table, reason)) = rejections.blocked_on() else {
+                    continue;
+                };
+                let check = Arc::clone(&changed_option);
+                if let Ok(Some(key)) = holdfast_runtime::blocking(move || check()).await {
+                    failure.get_or_init(|| {
+                        ConnectorError::io(format!(
+                            "table '{table}': the file in option '{key}' has changed, so the job restarts with its new \
+                             content; the sink was blocked: {reason}"
+                        ))
+                    });
+                    wake.wake();
+                    return;
+                }
+            }
+        });
+        watch
+    }
+
+    /// Fails once the writer has to be replaced.
+    pub(crate) fn check(&self) -> Result<(), ConnectorError> {
+        self.0.get().cloned().map_or(Ok(()), Err)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    #![allow(clippy::unwrap_used)]
+    use super::*;
+    use holdfast_dataflow::connector::{ConnectorErrorKind, Wake};
+    use holdfast_dataflow::rejection::{Rejected, RejectionAction, RejectionPolicy, Rejections};
+
+    #[test]
+    fn a_changed_file_ends_only_a_sink_that_is_blocked_by_its_table() {
+        let (sender, woken) = std::sync::mpsc::channel();
+        let watch = |origin: Option<RecordOrigin>| {
+            let sender = sender.clone();
+            let context = SinkContext {
+                wake: Wake::new(move || sender.send(()).unwrap()),
+                rejections: Arc::new(Rejections::new(RejectionPolicy {
+                    dead_letters: false,
+                    blocks_sink: true,
+                })),
+                ..holdfast_base::testing::sink_context()
+            };
+            if let Some(origin) = origin {
+                let rejected = Rejected {
+                    reason: "access denied".to_owned(),
+                    origin,
+                    key: None,
+                    value: None,
+                };
+                assert_eq!(context.rejections.reject(rejected), RejectionAction::Block);
+            }
+            SecretWatch::start("t".to_owned(), &context, || Some("password".to_owned()))
+        };
+        let [writing, bad_row, refused] =
+            [None, Some(RecordOrigin::Row(0)), Some(RecordOrigin::Table)].map(watch);
+        woken.recv().unwrap();
+        assert_eq!(refused.check().unwrap_err().kind, ConnectorErrorKind::Io);
+        assert!(writing.check().is_ok() && bad_row.check().is_ok());
+    }
+}
