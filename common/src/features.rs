@@ -240,6 +240,12 @@ pub const USER_CODE: u32 = 4;
 /// Jobs that are planned from this level on keep in state what their sinks' tables need to be exact after a failure or a restore.
 pub const EXACT_TABLES: u32 = 5;
 
+/// Jobs that are planned from this level on write the rows on which an expression or a function fails to a dead-letter table.
+pub const FAILED_ROWS: u32 = 5;
+
+/// In jobs that are planned from this level on, a time condition bounds the state of `IN` and `EXISTS`.
+pub const BOUNDED_SUBQUERIES: u32 = 5;
+
 /// From this level on a committable may have a deadline, and a lost transaction blocks its job instead of ending it. The
 /// leader also sends workers the coordinators' time, and writes the log's position into manifests.
 pub const COMMIT_DEADLINES: u32 = 5;

@@ -1,10 +1,12 @@
 //! The columns of a dead-letter table. A table declares those that it wants, by name and in any order.
 
 use crate::rejection::Rejected;
-use arrow::array::{ArrayRef, BinaryArray, StringArray, TimestampMillisecondArray};
+use arrow::array::{Array, ArrayRef, BinaryArray, StringArray, TimestampMillisecondArray};
 use arrow::datatypes::{DataType, Field, SchemaRef};
 use arrow::error::ArrowError;
 use arrow::record_batch::RecordBatch;
+use arrow::util::display::{ArrayFormatter, FormatOptions};
+use serde_json::Value;
 use std::sync::Arc;
 
 /// The option of a source or sink table that names its dead-letter table.
@@ -21,6 +23,21 @@ pub struct DeadLetter {
     pub record: Rejected,
     /// The input record's position, if it is known.
     pub origin: Option<String>,
+}
+
+/// The `record_value` of a row that has no raw record: a JSON object of strings. Bytes are hexadecimal.
+#[must_use]
+pub fn row_as_json(rows: &RecordBatch, row: usize) -> String {
+    let options = FormatOptions::new();
+    let columns = rows.schema_ref().fields().iter().zip(rows.columns());
+    let members = columns.map(|(field, values)| {
+        let formatter = ArrayFormatter::try_new(values, &options).ok();
+        let text = formatter
+            .filter(|_| values.is_valid(row))
+            .map(|f| f.value(row).to_string());
+        (field.name().clone(), text.map_or(Value::Null, Value::String))
+    });
+    Value::Object(members.collect()).to_string()
 }
 
 /// Checks a column of a dead-letter table. The error says what is possible.

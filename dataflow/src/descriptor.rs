@@ -240,6 +240,10 @@ impl JobGraph {
     /// Sets [`TableSpec::descriptor`] of every table.
     pub fn attach_descriptors(&mut self, registry: &dyn ConnectorRegistry) {
         for operator in self.vertices.iter_mut().flat_map(|vertex| &mut vertex.chain) {
+            if let Some(rule) = &mut operator.failed_rows {
+                let table = Arc::make_mut(&mut rule.dead_letter_table);
+                table.descriptor = descriptor_of(registry, table);
+            }
             let table = match &mut operator.spec {
                 OperatorSpec::Source(source) => &mut source.table,
                 OperatorSpec::LookupJoin(lookup) => &mut lookup.table,

@@ -5,6 +5,7 @@
 //! ([`crate::adopt`]).
 
 use crate::descriptor::ConnectorDescriptor;
+use crate::failed_rows::FailedRowRule;
 use crate::guarantee::SinkGuarantee;
 use crate::operator::{OperatorSpec, list};
 use crate::resnapshot::{ResnapshotEffect, SnapshotSupport};
@@ -82,6 +83,8 @@ pub struct OperatorNode {
     pub lines: Vec<u32>,
     /// How it treats retractions. Not part of the fingerprint.
     pub retractions: RetractionRule,
+    /// Set if the rows on which it fails become dead letters. Not part of the fingerprint.
+    pub failed_rows: Option<FailedRowRule>,
 }
 
 impl OperatorNode {
@@ -95,10 +98,12 @@ impl OperatorNode {
         }
     }
 
-    /// The dead-letter table of a sink or a source, with the uid that names its committables and files.
+    /// The dead-letter table for which the operator has a writer, with the uid that names its committables and files.
     #[must_use]
     pub fn dead_letter_sink(&self) -> Option<(String, &TableSpec)> {
-        let table = self.table()?.dead_letter.as_deref()?;
+        let own = self.table().and_then(|table| table.dead_letter.as_deref());
+        let of_failed_rows = self.failed_rows.as_ref().filter(|rule| rule.has_writer);
+        let table = own.or(of_failed_rows.map(|rule| &*rule.dead_letter_table))?;
         Some((format!("{}-rejected", self.uid), table))
     }
 }

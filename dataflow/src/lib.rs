@@ -10,6 +10,7 @@ mod connector_error;
 pub mod dead_letter;
 pub mod descriptor;
 pub mod expr;
+pub mod failed_rows;
 pub mod graph;
 pub mod guarantee;
 pub mod identity;

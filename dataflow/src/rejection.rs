@@ -32,7 +32,7 @@ pub type RowOrigins = Arc<dyn Fn(usize) -> String + Send + Sync>;
 /// Where a rejected record is.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum RecordOrigin {
-    /// Of a source: topic, partition and offset, or file and line.
+    /// Of a source or an operator: topic, partition and offset, or file and line. Empty if the operator does not know them.
     Position(String),
     /// Of a sink: how many rows the writer was given before this one, by `write` and `change` together.
     Row(u64),

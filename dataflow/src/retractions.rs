@@ -25,6 +25,8 @@ pub enum RetractionRule {
     LookupByKey,
     /// A lookup join behind which a `Recall` restores the values that a retracted row had found.
     LookupRecalled,
+    /// A `Recall` behind a function whose failed rows become dead letters: it drops the retraction of an unknown row.
+    RecallKnownRows,
     /// A ChangelogNormalize whose consumers need only the key: the deletion of an unknown key goes on.
     NormalizeByKey {
         /// Whether a later operator may drop a row because of its values.

@@ -119,6 +119,7 @@ pub fn has_other_plan(former: &JobGraph, planned: &JobGraph) -> bool {
     rules(former) != rules(planned)
         && (former.fingerprint() != planned.fingerprint()
             || sides_with_null_keys(former) != sides_with_null_keys(planned)
+            || former.rejects_failed_rows() != planned.rejects_failed_rows()
             || former.held_sinks() != planned.held_sinks()
             || !compare(&JobDescription::of(former), planned, false).is_identical)
 }

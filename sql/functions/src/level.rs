@@ -6,7 +6,8 @@
 use crate::error::{PlanError, Pos, Result};
 use holdfast_common::config::{Configuration, options};
 use holdfast_common::features::{
-    EXACT_EXPRESSIONS, EXACT_TABLES, FEATURE_LEVEL, FIRST_LEVEL, JOIN_REWRITES, PATTERNS_AND_FUNCTIONS,
+    BOUNDED_SUBQUERIES, EXACT_EXPRESSIONS, EXACT_TABLES, FEATURE_LEVEL, FIRST_LEVEL, JOIN_REWRITES,
+    PATTERNS_AND_FUNCTIONS,
 };
 
 /// The feature level whose rules a plan follows. The default is the level of this build.
@@ -60,6 +61,12 @@ impl PlanLevel {
     /// without that if it would lose state otherwise.
     pub fn recalls_all_lookups(self) -> bool {
         self.allows_join_rewrites && self.reached(EXACT_TABLES)
+    }
+
+    /// Whether a time condition makes an interval join of `IN` and `EXISTS`. A job whose state is that of a regular join goes
+    /// without that too.
+    pub fn bounds_subqueries(self) -> bool {
+        self.allows_join_rewrites && self.reached(BOUNDED_SUBQUERIES)
     }
 
     /// Rejects a feature while the cluster is at an earlier level: its older builds could not plan the job.

@@ -43,7 +43,11 @@ pub(super) fn is_batch(
 }
 
 /// Whether a plan streams a table of this kind.
-fn reads(plan: &LogicalPlan, registry: &dyn ConnectorRegistry, is_wanted: fn(&dyn Source) -> bool) -> bool {
+pub(super) fn reads(
+    plan: &LogicalPlan,
+    registry: &dyn ConnectorRegistry,
+    is_wanted: fn(&dyn Source) -> bool,
+) -> bool {
     if let LogicalPlan::TableScan(scan) = plan {
         let source = scanned_table(&scan.source).and_then(|table| registry.source(&table.spec).ok());
         return source.is_some_and(|source| is_wanted(source.as_ref()));

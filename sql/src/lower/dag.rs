@@ -4,6 +4,7 @@ use super::retractions::OperatorLineage;
 use crate::catalog::FIRST_STORED_LINE;
 use arrow::datatypes::SchemaRef;
 use datafusion_expr::Expr;
+use holdfast_dataflow::failed_rows::FailedRowRule;
 use holdfast_dataflow::identity::schema_text;
 use holdfast_dataflow::operator::OperatorSpec;
 use holdfast_dataflow::retractions::RetractionRule;
@@ -85,6 +86,7 @@ struct DagNodeInfo {
     changes: Option<String>,
     lineage: OperatorLineage,
     retractions: RetractionRule,
+    failed_rows: Option<FailedRowRule>,
 }
 
 impl Dag {
@@ -190,6 +192,16 @@ impl Dag {
     /// See [`Self::set_retractions`].
     pub(super) fn retractions(&self, id: usize) -> &RetractionRule {
         &self.infos[id].retractions
+    }
+
+    /// Records that the rows on which an operator fails become dead letters.
+    pub(super) fn set_failed_rows(&mut self, id: usize, rule: FailedRowRule) {
+        self.infos[id].failed_rows = Some(rule);
+    }
+
+    /// See [`Self::set_failed_rows`].
+    pub(super) fn failed_rows(&self, id: usize) -> Option<&FailedRowRule> {
+        self.infos[id].failed_rows.as_ref()
     }
 
     /// The operators that read an operator.

@@ -31,6 +31,7 @@ pub(super) fn build(
             name: node.spec.properties().name(),
             lines: dag.lines(id),
             retractions: dag.retractions(id).clone(),
+            failed_rows: dag.failed_rows(id).cloned(),
             spec: node.spec.clone(),
             schema: Arc::clone(&node.schema),
         };
@@ -52,6 +53,14 @@ pub(super) fn build(
     for vertex in &mut vertices {
         let names: Vec<&str> = vertex.chain.iter().map(|o| o.name.as_str()).collect();
         vertex.name = names.join(" -> ");
+        // One writer takes the failed rows of the whole vertex: that of its source's table, if there is one.
+        let mut operators = vertex.chain.iter_mut();
+        let first = operators.find(|node| node.failed_rows.is_some() || node.dead_letter_sink().is_some());
+        if let Some(first) = first.filter(|node| node.dead_letter_sink().is_none())
+            && let Some(rule) = &mut first.failed_rows
+        {
+            rule.has_writer = true;
+        }
     }
     Ok(JobGraph {
         name,

@@ -6,6 +6,7 @@ mod branch;
 mod dag;
 mod emit;
 mod exec_options;
+mod failed_rows;
 mod forwarded_deletes;
 mod graph;
 mod input;
@@ -18,6 +19,7 @@ mod rewrite;
 mod sink;
 mod slots;
 mod time_precision;
+mod ttl_warnings;
 
 use crate::bind::insert::BoundInsert;
 use crate::error::{self, PlanError, PlanErrorKind, Pos, Result};
@@ -29,7 +31,7 @@ use dag::Dag;
 use emit::EmitStrategy;
 use exec_options::ExecOptions;
 use holdfast_common::config::{Configuration, options};
-use holdfast_common::features::EXACT_TABLES;
+use holdfast_common::features::{EXACT_TABLES, FAILED_ROWS};
 use holdfast_common::keygroup;
 use holdfast_common::limits::NAME_BYTES_MAX;
 use holdfast_dataflow::connector::{Changelog, ConnectorRegistry};
@@ -60,7 +62,8 @@ struct Lowering<'a> {
     emits_final_rows: bool,
 }
 
-/// The job of a script's INSERTs. `warnings` gets the settings that have no effect on it, and its joins without a key.
+/// The job of a script's INSERTs. `warnings` gets the settings that have no effect on it, its joins without a key, and the
+/// state that its TTL does not bound.
 pub(crate) fn lower(
     inserts: Vec<BoundInsert>,
     config: &Configuration,
@@ -110,14 +113,11 @@ pub(crate) fn lower(
     let mut plans = Vec::new();
     let mut read = ReadColumns::new();
     for insert in inserts {
-        let plan = rewrite::rewrite(
-            insert.plan.clone(),
-            zone,
-            &mut known_calls,
-            &call_numbers,
-            insert.pos,
-            level,
-        )?;
+        let bounded = match level.bounds_subqueries() && !is_batch {
+            true => rewrite::subquery_bounds::apply(&insert.plan, registry, insert.pos)?,
+            false => insert.plan.clone(),
+        };
+        let plan = rewrite::rewrite(bounded, zone, &mut known_calls, &call_numbers, insert.pos, level)?;
         let late_filters =
             late_filters::of(&insert.plan, has_rewritten_join(&plan)).map_err(error::at(insert.pos))?;
         warnings.extend(keyless_joins::warnings(&plan));
@@ -152,13 +152,20 @@ pub(crate) fn lower(
     warnings.append(&mut lowering.emit.warnings);
     let mut dag = lowering.dag;
     dag.absorb_projections();
+    warnings.extend(ttl_warnings::warnings(
+        &dag,
+        lowering.exec_options.ttl_ms(None).is_some(),
+    ));
     let takes_upserts = |table: &_| {
         registry
             .sink(table)
             .is_ok_and(|sink| sink.properties().changelog == Changelog::Upsert)
     };
     forwarded_deletes::mark(&mut dag, takes_upserts, level);
-    retractions::choose_rules(&mut dag, level)?;
+    let delete_keys = retractions::choose_rules(&mut dag, level)?;
+    if level.reached(FAILED_ROWS) {
+        failed_rows::choose_rules(&mut dag, &delete_keys);
+    }
     nodes::session_window::check_append_only(&dag)?;
     let settings = settings::job_settings(config, level);
     let mut graph = graph::build(&dag, name, parallelism, max_parallelism, settings)?;

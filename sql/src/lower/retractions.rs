@@ -80,8 +80,9 @@ pub(super) fn role(node: &DagNode) -> ChangelogRole<'_> {
     node.spec.semantics().changelog
 }
 
-/// The rule of each operator of the graph.
-pub(super) fn choose_rules(dag: &mut Dag, level: PlanLevel) -> Result<()> {
+/// Sets the rule of each operator of the graph. Returns for each the output columns that depend on its key alone, if its
+/// consumers can delete a row by those.
+pub(super) fn choose_rules(dag: &mut Dag, level: PlanLevel) -> Result<Vec<Option<Vec<usize>>>> {
     let mut changes: Vec<ChangelogTraits> = Vec::with_capacity(dag.nodes.len());
     for id in 0..dag.nodes.len() {
         changes.push(changes_of(dag, id, &changes, level)?);
@@ -99,6 +100,11 @@ pub(super) fn choose_rules(dag: &mut Dag, level: PlanLevel) -> Result<()> {
         });
         needs[id] = of_all.unwrap_or_default();
     }
+    let delete_key = |(changes, needs): (&ChangelogTraits, &RetractionNeeds)| {
+        let key = changes.key.as_ref().filter(|_| needs.by_key || needs.key_only);
+        key.map(UpsertKey::determined_columns)
+    };
+    let delete_keys = changes.iter().zip(&needs).map(delete_key).collect();
     let repeated_rows = repeated_rows(dag, &changes);
     let needs_order = feeds_versioned_view(dag);
     for (id, needs) in needs.into_iter().enumerate() {
@@ -116,7 +122,7 @@ pub(super) fn choose_rules(dag: &mut Dag, level: PlanLevel) -> Result<()> {
             dag.set_retractions(id, RetractionRule::OmitUpdateBefore);
         }
     }
-    Ok(())
+    Ok(delete_keys)
 }
 
 /// Whether every `-U` of an operator reaches, through Calcs alone, a sink that ignores it.

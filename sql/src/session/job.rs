@@ -10,6 +10,7 @@ use crate::level::PlanLevel;
 use crate::parse::ddl::{ColumnDef, ColumnKind, CreateTable};
 use crate::parse::position::Locate;
 use crate::parse::statement::{Insert, OnConflict};
+use crate::plan::nodes::group_aggregate::LogicalGroupAggregate;
 use crate::settings::SessionSettings;
 use crate::types::SqlType;
 use crate::warning::PlanWarning;
@@ -121,14 +122,25 @@ impl BoundJob {
         warnings
     }
 
-    /// What has no effect on it, and its joins without a key, as far as the script alone tells. Its errors are reported when it
-    /// is planned.
+    /// What has no effect on it, its joins without a key and the state that its TTL does not bound, as far as the script alone
+    /// tells. Its errors are reported when it is planned.
     pub(super) fn warnings(self, registry: &dyn ConnectorRegistry) -> Vec<PlanWarning> {
         let mut warnings = self.option_warnings(registry, |_| true);
         // The optimizer may still find a key.
         let may_lack_key = |insert: &BoundInsert| !lower::keyless_joins::warnings(&insert.plan).is_empty();
-        if (self.settings.has_emit_strategy() || self.inserts.iter().any(may_lack_key))
-            && let Ok(config) = self.settings.over(&Configuration::new())
+        let hints_ttl = |insert: &BoundInsert| {
+            let has_ttl = |node: &LogicalPlan| {
+                plan::downcast::<LogicalGroupAggregate>(node).is_some_and(|group| group.ttl_ms.is_some())
+            };
+            insert.plan.exists(|node| Ok(has_ttl(node))).unwrap_or(false)
+        };
+        if let Ok(config) = self.settings.over(&Configuration::new())
+            && (self.settings.has_emit_strategy()
+                || config.get(&options::STATE_TTL).is_ok_and(|ttl| !ttl.is_zero())
+                || self
+                    .inserts
+                    .iter()
+                    .any(|insert| may_lack_key(insert) || hints_ttl(insert)))
         {
             let _ = lower::lower(self.inserts, &config, registry, &mut warnings, self.level);
         }

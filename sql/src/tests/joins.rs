@@ -215,3 +215,103 @@ fn a_quantifier_in_an_expression_waits_for_its_level() {
     )
     .unwrap();
 }
+
+#[test]
+fn a_time_condition_bounds_a_subquery_over_append_only_rows() {
+    let changes = "CREATE TABLE d WITH ('connector' = 'changes') LIKE c;";
+    let near = |table: &str| {
+        format!("FROM {table} o WHERE o.k = a.k AND o.ts BETWEEN a.ts AND a.ts + INTERVAL '1' MINUTE")
+    };
+    let (c, d) = (near("c"), near("d"));
+    for (condition, bounded) in [
+        (format!("EXISTS (SELECT 1 {c})"), 1),
+        (format!("NOT EXISTS (SELECT 1 {c})"), 1),
+        (format!("x IN (SELECT x {c})"), 1),
+        (format!("x NOT IN (SELECT x {c})"), 1),
+        (
+            "EXISTS (SELECT 1 FROM c WHERE c.k = a.k AND a.ts BETWEEN c.ts - INTERVAL '1' HOUR AND c.ts)"
+                .to_owned(),
+            1,
+        ),
+        ("ts IN (SELECT ts FROM c)".to_owned(), 1),
+        (
+            format!("NOT EXISTS (SELECT 1 {c} AND x = 1) AND EXISTS (SELECT 1 {c})"),
+            2,
+        ),
+        (format!("EXISTS (SELECT 1 {d})"), 0),
+        (
+            "EXISTS (SELECT 1 FROM c WHERE c.k = a.k AND c.ts > a.ts)".to_owned(),
+            0,
+        ),
+    ] {
+        let query = format!("{changes} SELECT k FROM a WHERE {condition}");
+        let interval_joins = |settings: &[(&str, &str)]| {
+            let plan = plan_with(settings, &query);
+            let joins = plan.lines().filter(|line| line.starts_with("  IntervalJoin "));
+            joins.filter(|line| line.contains(" on(")).count()
+        };
+        assert_eq!(interval_joins(&[]), bounded, "{condition}");
+        assert_eq!(interval_joins(&[("pipeline.plan-level", "4")]), 0, "{condition}");
+        assert_eq!(interval_joins(&AS_WRITTEN), 0, "{condition}");
+    }
+    let joined = format!(
+        "{changes} SELECT e.k FROM (SELECT * FROM a WHERE EXISTS (SELECT 1 {c})) e JOIN d ON e.k = d.k AND e.ts = d.ts"
+    );
+    assert!(!plan_with(&[], &joined).contains("IntervalJoin"));
+}
+
+#[test]
+fn state_that_the_ttl_does_not_bound_is_a_warning() {
+    let sums = "(SELECT k, SUM(x) AS n FROM a GROUP BY k)";
+    let pattern = |within: &str| {
+        format!(
+            "SELECT * FROM a MATCH_RECOGNIZE (PARTITION BY k ORDER BY ts MEASURES P.x AS y PATTERN (P Q) {within}
+             DEFINE P AS P.x = 1, Q AS Q.x = 2)"
+        )
+    };
+    for (query, subject) in [
+        (
+            "SELECT k, COUNT(DISTINCT s) FROM a GROUP BY k".to_owned(),
+            Some("DISTINCT"),
+        ),
+        (
+            "SELECT k, LISTAGG(s) FROM a GROUP BY k".to_owned(),
+            Some("LISTAGG"),
+        ),
+        (format!("SELECT MAX(n) FROM {sums}"), Some("MAX")),
+        (format!("SELECT * FROM {sums} ORDER BY n LIMIT 3"), Some("Top-N")),
+        (
+            "SELECT COUNT(DISTINCT x) OVER (PARTITION BY k ORDER BY ts) FROM a".to_owned(),
+            Some("DISTINCT"),
+        ),
+        (
+            "SELECT SUM(x) OVER (PARTITION BY k ORDER BY x) FROM a".to_owned(),
+            Some("OVER"),
+        ),
+        (pattern(""), Some("WITHIN")),
+        (pattern("WITHIN INTERVAL '1' HOUR"), None),
+        ("SELECT k, MAX(x), COUNT(*) FROM a GROUP BY k".to_owned(), None),
+        (format!("SELECT SUM(n) FROM {sums}"), None),
+        ("SELECT * FROM a ORDER BY x LIMIT 3".to_owned(), None),
+        (
+            "SELECT COUNT(DISTINCT s) FROM a GROUP BY TUMBLE(ts, INTERVAL '1' HOUR)".to_owned(),
+            None,
+        ),
+    ] {
+        assert_eq!(warnings(&query), [""; 0], "{query}");
+        let found = warnings(&format!("SET 'table.exec.state.ttl' = '1 h'; {query}"));
+        assert_eq!(found.len(), usize::from(subject.is_some()), "{query}: {found:?}");
+        assert!(
+            found
+                .iter()
+                .zip(subject)
+                .all(|(text, subject)| text.contains(subject)),
+            "{found:?}"
+        );
+    }
+    let hinted = warnings("SELECT /*+ STATE_TTL('a' = '1 h') */ k, COUNT(DISTINCT s) FROM a GROUP BY k");
+    assert!(
+        matches!(&hinted[..], [only] if only.starts_with("line 6, column 1: the state TTL")),
+        "{hinted:?}"
+    );
+}

@@ -405,6 +405,7 @@ mod tests {
         let node = |uid: &str| OperatorNode {
             lines: Vec::new(),
             retractions: Default::default(),
+            failed_rows: None,
             uid: uid.into(),
             name: uid.into(),
             spec: OperatorSpec::Sink(TableSpec {

@@ -300,7 +300,7 @@ impl TaskBuilder<'_> {
         let head = match source {
             Some((spec, node)) => {
                 let mut head = self
-                    .source(vertex, spec, &node.uid, subtask, state, &rejections.of_source)
+                    .source(vertex, spec, &node.uid, subtask, state, &rejections)
                     .map_err(|e| e.at_operator(&node.name))?;
                 if state.is_some_and(|state| state.has_ended) {
                     head.end();
@@ -336,7 +336,7 @@ impl TaskBuilder<'_> {
                 }
             }
             let (operator, watermark) = self
-                .operator(vertex, node, &inputs, &cell, &inherited, &rejections.of_sink)
+                .operator(vertex, node, &inputs, &cell, &inherited, &rejections)
                 .map_err(|e| e.at_operator(&node.name))?;
             nodes.push(ChainNode {
                 uid: node.uid.clone(),

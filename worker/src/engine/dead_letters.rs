@@ -1,8 +1,9 @@
-//! Writes what a task's source or sink rejects to its dead-letter table.
+//! Writes what a task's source, operators or sink reject to their dead-letter table.
 //!
-//! A dead letter belongs to the same checkpoint as its record, so it is committed exactly once with the job's output. A source
-//! rejects a record before the barrier passes. A sink may reject a row from before the barrier until its prepare job returns,
-//! so the dead letters are prepared by a job that runs after the sink's, and those of later rows wait for the next checkpoint.
+//! A dead letter belongs to the same checkpoint as its record, so it is committed exactly once with the job's output. A
+//! source or an operator rejects a record before the barrier passes. A sink may reject a row from before the barrier until
+//! its prepare job returns, so the dead letters are prepared by a job that runs after the sink's, and those of later rows
+//! wait for the next checkpoint.
 
 use crate::operators::{
     ErrorKind, Operator, OperatorError, OperatorPoll, OperatorSnapshot, RowTracer, SinkOperator,
@@ -53,7 +54,9 @@ impl DeadLetterRows {
         let letters: Vec<DeadLetter> = records
             .map(|record| DeadLetter {
                 origin: match &record.origin {
-                    RecordOrigin::Position(position) => Some(position.clone()),
+                    RecordOrigin::Position(position) => {
+                        Some(position.clone()).filter(|text| !text.is_empty())
+                    }
                     RecordOrigin::Row(number) => {
                         self.tracer.as_ref().and_then(|tracer| tracer.origin_of(*number))
                     }

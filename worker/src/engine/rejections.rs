@@ -1,10 +1,12 @@
-//! Handles the records that its source or sink rejects: it writes them to dead-letter tables, names their origin in errors,
-//! and reports a sink that is retrying a row.
+//! Handles the records that a task's source, operators or sink reject: it writes them to dead-letter tables, names their
+//! origin in errors, and reports a sink that is retrying a row.
 
 use super::api::Deployment;
 use super::dead_letters::{DeadLetterRows, DeadLetterSink, DeadLetters, dead_letter_label};
 use crate::flow::cell::TaskCell;
-use crate::operators::{Calc, OperatorError, OperatorPoll, RowTracer, operator_label};
+use crate::operators::{
+    Calc, FailedRows, OperatorError, OperatorPoll, OriginSlot, RowTracer, operator_label,
+};
 use arrow::record_batch::RecordBatch;
 use holdfast_common::CheckpointId;
 use holdfast_dataflow::connector::{
@@ -14,14 +16,19 @@ use holdfast_dataflow::expr::RuntimeContext;
 use holdfast_dataflow::graph::{OperatorNode, TableSpec, Vertex};
 use holdfast_dataflow::operator::OperatorSpec;
 use holdfast_dataflow::rejection::{RecordOrigin, RejectionPolicy, Rejections};
+use std::collections::BTreeMap;
 use std::sync::Arc;
 
-/// The rejections of a task's source and sink.
+/// The rejections of a task's source, operators and sink.
 #[derive(Default)]
 pub struct TaskRejections {
     pub(super) of_source: Arc<Rejections>,
     pub(super) of_sink: Arc<Rejections>,
     sink_label: String,
+    /// By the uids of the operators whose failed rows become dead letters.
+    failed_rows: BTreeMap<String, FailedRows>,
+    /// Takes the origins of the source's batches, if such an operator needs them.
+    pub(super) source_origins: Option<OriginSlot>,
     /// Of a task that has a source.
     pub(super) tracer: Option<Arc<RowTracer>>,
     pub(super) dead_letters: Vec<DeadLetters>,
@@ -80,17 +87,20 @@ impl TaskRejections {
             tracer: tracer(vertex, registry, runtime)?,
             ..Self::default()
         };
+        let mut of_operators = Arc::default();
         for node in &vertex.chain {
-            let Some(table) = node.table() else {
-                continue;
-            };
             let is_sink = matches!(node.spec, OperatorSpec::Sink(_));
+            let rule = node.failed_rows.as_ref().filter(|rule| rule.has_writer);
             let policy = RejectionPolicy {
-                dead_letters: table.dead_letter.is_some(),
+                dead_letters: node.dead_letter_sink().is_some(),
                 blocks_sink: is_sink && deployment.errors.retry_rejected_rows,
             };
-            let rejections = Arc::new(Rejections::new(policy).of_held_changes(table.guarantee.holds()));
-            if let Some((uid, target)) = node.dead_letter_sink() {
+            let holds = node.table().is_some_and(|table| table.guarantee.holds());
+            let rejections = Arc::new(Rejections::new(policy).of_held_changes(holds));
+            let table_name = rule
+                .map(|rule| &rule.table_name)
+                .or(node.table().map(|table| &table.name));
+            if let Some(((uid, target), table_name)) = node.dead_letter_sink().zip(table_name) {
                 let sink = registry.sink(target)?;
                 // A dead letter that is itself rejected is held like any row: a restart would repeat the job's output.
                 let context = SinkContext {
@@ -102,7 +112,7 @@ impl TaskRejections {
                 };
                 this.of_dead_letter_tables
                     .push((dead_letter_label(&target.name), Arc::clone(&context.rejections)));
-                let rows = this.dead_letter_rows(table, target, &rejections, &context, cell);
+                let rows = this.dead_letter_rows(table_name, target, &rejections, &context, cell);
                 let sink = DeadLetterSink {
                     uid,
                     commits: sink.properties().commits,
@@ -117,27 +127,68 @@ impl TaskRejections {
                     },
                 };
                 this.dead_letters.push(DeadLetters::new(rows, sink));
+                if !is_sink {
+                    of_operators = Arc::clone(&rejections);
+                }
             }
             if is_sink {
                 this.of_sink = rejections;
                 this.sink_label = operator_label(&node.name, &node.lines);
-            } else {
+            } else if node.table().is_some() && rule.is_none() {
+                // A sink's dead-letter table takes a source's failed rows, but not the records that it cannot decode.
                 this.of_source = rejections;
             }
         }
+        this.connect_operators(vertex, &of_operators);
         Ok(this)
+    }
+
+    /// Gives each operator with a rule its [`FailedRows`], and passes origins along as far as the operators can follow them.
+    fn connect_operators(&mut self, vertex: &Vertex, rejections: &Arc<Rejections>) {
+        let mut origins: Option<OriginSlot> = None;
+        for (index, node) in vertex.chain.iter().enumerate() {
+            let is_needed = vertex.chain[index + 1..]
+                .iter()
+                .any(|later| later.failed_rows.is_some());
+            let input = origins.take();
+            origins = match (&node.spec, &node.failed_rows) {
+                (OperatorSpec::Source(_), _) => {
+                    self.source_origins = is_needed.then(OriginSlot::default);
+                    self.source_origins.clone()
+                }
+                // It only picks columns.
+                (OperatorSpec::Calc(_), None) => input.clone(),
+                (OperatorSpec::Calc(_) | OperatorSpec::FunctionCall(_), Some(_)) => {
+                    (is_needed && input.is_some()).then(OriginSlot::default)
+                }
+                _ => None,
+            };
+            if let Some(failed_rows) = failed_rows_of(node, rejections) {
+                let failed_rows = FailedRows {
+                    input,
+                    output: origins.clone(),
+                    ..failed_rows
+                };
+                self.failed_rows.insert(node.uid.clone(), failed_rows);
+            }
+        }
+    }
+
+    /// Where the operator with this uid sends the rows on which it fails.
+    pub(super) fn failed_rows(&self, uid: &str) -> Option<FailedRows> {
+        self.failed_rows.get(uid).cloned()
     }
 
     fn dead_letter_rows(
         &self,
-        table: &TableSpec,
+        table_name: &str,
         target: &TableSpec,
         rejections: &Arc<Rejections>,
         context: &SinkContext,
         cell: &TaskCell,
     ) -> DeadLetterRows {
         DeadLetterRows {
-            table_name: table.name.clone(),
+            table_name: table_name.to_owned(),
             dead_letter_table: target.name.clone(),
             schema: Arc::clone(&target.schema),
             rejections: Arc::clone(rejections),
@@ -218,6 +269,16 @@ impl TaskRejections {
     }
 }
 
+fn failed_rows_of(node: &OperatorNode, rejections: &Arc<Rejections>) -> Option<FailedRows> {
+    Some(FailedRows {
+        rule: node.failed_rows.clone()?,
+        label: operator_label(&node.name, &node.lines),
+        rejections: Arc::clone(rejections),
+        input: None,
+        output: None,
+    })
+}
+
 /// The tracer of a vertex that begins with a source.
 fn tracer(
     vertex: &Vertex,
@@ -239,6 +300,7 @@ fn tracer(
             operator_label(&node.name, &node.lines),
             Calc::new(spec.clone())
                 .with_rule(&node.retractions)
+                .with_failed_rows(failed_rows_of(node, &Arc::default()))
                 .with_runtime_context(runtime),
         )),
         _ => None,

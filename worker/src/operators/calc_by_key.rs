@@ -3,7 +3,7 @@
 //! The other values of an inexact retraction may be NULL, zero or outdated. They must neither make the filter drop a deletion nor
 //! make an expression fail. After an update has changed the filter, the Calc also deletes the rows that no longer pass it.
 
-use super::calc::condition;
+use super::calc::{FilteredRows, condition};
 use super::{OperatorError, batch_of};
 use arrow::array::{Array, ArrayRef, AsArray, BooleanArray, UInt32Array, make_array, new_null_array};
 use arrow::compute::{filter_record_batch, interleave, not, take_record_batch};
@@ -20,7 +20,8 @@ pub(super) fn apply(
     by_key: &CalcByKey,
     unchanged: Option<&[usize]>,
     mut rows: RowBatch,
-) -> Result<RowBatch, OperatorError> {
+) -> Result<FilteredRows, OperatorError> {
+    let mut kept = None;
     if let Some(filter) = &spec.filter {
         let mut keep = passing_rows(filter, by_key, &rows)?;
         if let Some(unchanged) = unchanged {
@@ -34,10 +35,10 @@ pub(super) fn apply(
             }
             rows = RowBatch::new(rows.batch, kinds);
         }
-        rows = rows.filter(&BooleanArray::from(keep))?;
+        rows = rows.filter(kept.insert(BooleanArray::from(keep)))?;
     }
     let Some(projection) = &spec.projection else {
-        return Ok(rows);
+        return Ok(FilteredRows { rows, kept });
     };
     let is_exact = |kind: RowKind| kind.is_accumulate() || unchanged.is_none() && !by_key.is_inexact(kind);
     let mut columns = Vec::with_capacity(projection.len());
@@ -52,10 +53,36 @@ pub(super) fn apply(
             false => of_exact_rows(expr, field, &rows.batch, &rows_of_kinds(&rows, is_exact))?,
         });
     }
-    Ok(RowBatch {
-        batch: batch_of(&spec.schema, columns, rows.len())?,
-        kinds: rows.kinds,
-    })
+    rows.batch = batch_of(&spec.schema, columns, rows.len())?;
+    Ok(FilteredRows { rows, kept })
+}
+
+/// The output of one row that is only needed to delete its key. `None` if the key fails `key_filter`, or cannot be computed.
+pub(super) fn deletion(
+    spec: &CalcSpec,
+    key_filter: Option<&ExprRef>,
+    key_columns: &[usize],
+    row: RecordBatch,
+) -> Result<Option<RecordBatch>, OperatorError> {
+    let passes = |filter: &ExprRef| condition(filter, &row).is_ok_and(|passes| passes.true_count() == 1);
+    if !key_filter.is_none_or(passes) {
+        return Ok(None);
+    }
+    let Some(projection) = &spec.projection else {
+        return Ok(Some(row));
+    };
+    let mut columns = Vec::with_capacity(projection.len());
+    for (index, (expr, field)) in projection.iter().zip(spec.schema.fields()).enumerate() {
+        let value = expr.evaluate(&row).ok();
+        columns.push(
+            match value.filter(|value| field.is_nullable() || value.is_valid(0)) {
+                Some(value) => value,
+                None if key_columns.contains(&index) => return Ok(None),
+                None => placeholders(field, 1)?,
+            },
+        );
+    }
+    batch_of(&spec.schema, columns, 1).map(Some)
 }
 
 fn rows_of_kinds(rows: &RowBatch, is_chosen: impl Fn(RowKind) -> bool) -> BooleanArray {

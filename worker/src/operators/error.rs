@@ -214,6 +214,16 @@ impl OperatorError {
         self.kind
     }
 
+    /// Whether the values of a row are at fault, so that the operator could process the other rows.
+    pub(super) fn is_of_row(&self) -> bool {
+        use OperatorFailure::{Arrow, Expression, FunctionException, InvalidRow, PartialDelete};
+        // Arrow refuses a NULL in a column that is NOT NULL.
+        matches!(
+            *self.cause,
+            InvalidRow(_) | Expression(_) | PartialDelete(_) | FunctionException { .. } | Arrow(_)
+        )
+    }
+
     /// The same error with another kind.
     #[must_use]
     pub fn with_kind(self, kind: ErrorKind) -> Self {

@@ -14,12 +14,16 @@
 mod request;
 #[cfg(test)]
 mod tests;
+mod whole_rows;
 
 use super::calc::condition;
+use super::failed_rows::split_at_failures;
 use super::origins::shortest_prefix;
 use super::registry::{BuildError, OperatorContext, OperatorFactory};
 use super::user_aggregate::over_lists;
-use super::{Collector, Operator, OperatorError, OperatorPoll, ProcessingTime, RuntimeProperties, batch_of};
+use super::{
+    Collector, FailedRows, Operator, OperatorError, OperatorPoll, ProcessingTime, RuntimeProperties, batch_of,
+};
 use crate::flow::debloat::WaitReason;
 use crate::state::KeyedState;
 use arrow::array::{ArrayRef, BooleanArray};
@@ -31,7 +35,9 @@ use holdfast_dataflow::rows::RowBatch;
 use holdfast_dataflow::udf::{CallReply, FunctionChannel};
 use request::CalledBatch;
 use std::collections::VecDeque;
+use std::ops::Range;
 use std::sync::Arc;
+use whole_rows::WholeRows;
 
 /// The operator of a [`FunctionCallSpec`].
 struct FunctionCallOperator {
@@ -43,15 +49,19 @@ struct FunctionCallOperator {
     waiting: VecDeque<CalledBatch>,
     /// The next reply, until all its rows are emitted.
     reply: Option<CallReply>,
+    failed_rows: Option<FailedRows>,
 }
 
 impl FunctionCallOperator {
-    /// Selects the rows for which the function is called, and evaluates their arguments.
-    fn prepare(&self, rows: RowBatch) -> Result<CalledBatch, OperatorError> {
+    /// Selects the rows for which the function is called, and evaluates their arguments. The rows in `failed` are left out.
+    fn prepare(&self, rows: RowBatch, failed: &[usize]) -> Result<CalledBatch, OperatorError> {
         let mut called: Option<Vec<usize>> = None;
         let mut selected = RowBatch::from(rows.batch.clone());
-        if let Some(kinds) = rows.kinds.as_ref().filter(|_| self.retracts_by_key) {
-            let keep: BooleanArray = kinds.iter().map(|kind| Some(kind.is_accumulate())).collect();
+        if self.retracts_by_key && rows.kinds.is_some() || !failed.is_empty() {
+            let is_called = |row| rows.kind(row).is_accumulate() || !self.retracts_by_key;
+            let mut keep: Vec<bool> = (0..rows.len()).map(is_called).collect();
+            failed.iter().for_each(|row| keep[*row] = false);
+            let keep = BooleanArray::from(keep);
             selected = selected.filter(&keep)?;
             called = Some(true_rows(&keep));
         }
@@ -81,9 +91,34 @@ impl FunctionCallOperator {
 
     /// The error of the first row whose guard or arguments fail. It does not depend on where the batch begins and ends.
     fn first_error(&self, rows: &RowBatch) -> Option<OperatorError> {
-        let end = shortest_prefix(rows.len(), |end| self.prepare(rows.slice(0, end)).is_err());
+        let end = shortest_prefix(rows.len(), |end| self.prepare(rows.slice(0, end), &[]).is_err());
         let row = end.checked_sub(1)?;
-        Some(self.prepare(rows.slice(row, 1)).err()?.at_row(row))
+        Some(self.prepare(rows.slice(row, 1), &[]).err()?.at_row(row))
+    }
+
+    /// As [`Self::prepare`]. The rows whose guard or arguments fail become dead letters.
+    fn prepare_or_reject(
+        &self,
+        rows: RowBatch,
+        failed_rows: &FailedRows,
+    ) -> Result<CalledBatch, OperatorError> {
+        let mut errors: Vec<(usize, OperatorError)> = Vec::new();
+        let mut batch = match self.prepare(rows.clone(), &[]) {
+            Ok(batch) => batch,
+            Err(_) => {
+                let prepare =
+                    |part: Range<usize>| self.prepare(rows.slice(part.start, part.len()), &[]).map(drop);
+                let parts = split_at_failures(rows.len(), prepare)?.into_iter();
+                errors.extend(parts.filter_map(|(part, result)| Some((part.start, result.err()?))));
+                let failed: Vec<usize> = errors.iter().map(|(row, _)| *row).collect();
+                self.prepare(rows, &failed)?
+            }
+        };
+        batch.origins = failed_rows.input_origins();
+        for (row, error) in errors {
+            batch.reject(row, &error, failed_rows);
+        }
+        Ok(batch)
     }
 }
 
@@ -113,8 +148,13 @@ impl Operator for FunctionCallOperator {
         rows: RowBatch,
         _out: &mut dyn Collector,
     ) -> Result<(), OperatorError> {
-        let prepared = self.prepare(rows.clone());
-        let batch = prepared.map_err(|error| self.first_error(&rows).unwrap_or(error))?;
+        let batch = match &self.failed_rows {
+            Some(failed_rows) => self.prepare_or_reject(rows, failed_rows)?,
+            None => {
+                let prepared = self.prepare(rows.clone(), &[]);
+                prepared.map_err(|error| self.first_error(&rows).unwrap_or(error))?
+            }
+        };
         if batch.request.num_rows() > 0 {
             self.channel.send(batch.request.clone())?;
         }
@@ -147,6 +187,10 @@ impl Operator for FunctionCallOperator {
             return Ok(());
         };
         let (call, is_called) = (&*self.spec.call, batch.request.num_rows() > 0);
+        let failed_rows = self.failed_rows.as_ref();
+        if let Some(reply) = self.reply.as_mut().filter(|_| is_called) {
+            batch.take_failures(call, reply, failed_rows)?;
+        }
         let no_reply;
         let reply = match &self.reply {
             _ if !is_called => {
@@ -160,12 +204,7 @@ impl Operator for FunctionCallOperator {
             Some(reply) => reply,
             None => return Ok(()),
         };
-        batch.check(call, reply)?;
-        let rows = match self.spec.output {
-            CallOutput::Value => batch.with_values(reply, &self.schema)?,
-            CallOutput::Rows { is_outer } => batch.with_rows(reply, is_outer, &self.schema)?,
-            CallOutput::Array => batch.with_arrays(call, reply, &self.schema)?,
-        };
+        let rows = batch.next_output(&self.spec, reply, &self.schema, failed_rows)?;
         if is_called && batch.end_reply(reply) {
             self.reply = None;
         }
@@ -189,13 +228,18 @@ impl OperatorFactory for FunctionCallSpec {
             .fields()
             .last()
             .is_some_and(|field| field.is_nullable());
+        let mut channel = over_lists(&self.call, context.open_function(&self.call)?);
+        if context.failed_rows.is_some() && matches!(self.output, CallOutput::Rows { .. }) {
+            channel = Box::new(WholeRows::new(channel));
+        }
         Ok(Box::new(FunctionCallOperator {
             spec,
             schema: context.output.clone(),
-            channel: over_lists(&self.call, context.open_function(&self.call)?),
+            channel,
             retracts_by_key: takes_null && matches!(context.retractions, RetractionRule::LookupByKey),
             waiting: VecDeque::new(),
             reply: None,
+            failed_rows: context.failed_rows,
         }))
     }
 }

@@ -13,10 +13,11 @@
 //! assert_eq!(asked.rows("+I 1 0"), "+I 1 7");
 //! ```
 
-use super::calc::condition;
+use super::failed_rows::join_condition;
 use super::registry::{BuildError, OperatorContext, OperatorFactory};
 use super::{
-    Collector, Operator, OperatorError, OperatorPoll, ProcessingTime, RuntimeProperties, batch_of, fan_out,
+    Collector, FailedRows, Operator, OperatorError, OperatorPoll, ProcessingTime, RuntimeProperties,
+    batch_of, fan_out,
 };
 use crate::flow::debloat::WaitReason;
 use crate::state::KeyedState;
@@ -56,6 +57,7 @@ pub struct LookupJoin {
     retracts_by_key: bool,
     /// Where retractions are counted, if their lookup must find the same values as before.
     warnings: Option<Arc<Warnings>>,
+    failed_rows: Option<FailedRows>,
 }
 
 /// A row of the input, and a row that was found or none.
@@ -87,6 +89,7 @@ impl LookupJoin {
             has_pair: false,
             retracts_by_key: false,
             warnings: None,
+            failed_rows: None,
         }
     }
 
@@ -186,7 +189,8 @@ impl LookupJoin {
             self.row += usize::from(range.start >= range.end);
         }
         if let Some(expr) = self.spec.condition.as_ref().filter(|_| !pairs.is_empty()) {
-            let meets = condition(expr, &self.joined(&input.batch, &found.rows, &pairs)?)?;
+            let joined = self.joined(&input.batch, &found.rows, &pairs)?;
+            let meets = join_condition(expr, &joined, self.failed_rows.as_ref())?;
             let mut meets = meets.iter();
             pairs.retain(|_| meets.next() == Some(Some(true)));
         }
@@ -295,8 +299,9 @@ impl OperatorFactory for LookupJoinSpec {
         let SinkContext { clock, wake, .. } = context.subtask;
         let table = context.registry.source(&self.table)?;
         let lookup = table.lookup(&self.table_keys, LookupContext { clock, wake })?;
-        let join = LookupJoin::new(self, context.output.clone(), lookup)
+        let mut join = LookupJoin::new(self, context.output.clone(), lookup)
             .with_rule(context.retractions, context.warnings);
+        join.failed_rows = context.failed_rows;
         Ok(Box::new(join.with_runtime_context(&context.runtime)))
     }
 }

@@ -5,11 +5,13 @@
 //! function fails later too, but before the task reads its next batch.
 
 use super::{Calc, OperatorError};
+use arrow::array::BooleanArray;
 use holdfast_dataflow::rejection::RowOrigins;
 use holdfast_dataflow::rows::RowBatch;
 use parking_lot::Mutex;
 use std::collections::VecDeque;
 use std::ops::Range;
+use std::sync::Arc;
 
 /// Batches that are remembered. Sinks buffer a few thousand rows, and a slow source gives one row a batch.
 const BATCHES_MAX: usize = 4096;
@@ -25,6 +27,9 @@ pub struct BatchOrigins {
     first: usize,
 }
 
+/// The origins of the batch that one operator of a chain gives to the next.
+pub type OriginSlot = Arc<Mutex<Option<BatchOrigins>>>;
+
 impl BatchOrigins {
     /// Of a whole batch.
     #[must_use]
@@ -38,6 +43,25 @@ impl BatchOrigins {
         let taken = self.clone();
         self.first += rows;
         taken
+    }
+
+    /// Those of a batch that is made of these rows. `input_row` gives for each of its rows the one that it comes from.
+    pub(super) fn mapped(self, input_row: impl Fn(usize) -> usize + Send + Sync + 'static) -> Self {
+        Self::new(Arc::new(move |row| self.of(input_row(row))))
+    }
+
+    /// Those of the rows for which `kept` is true, or of all without it.
+    pub(super) fn filtered(self, kept: Option<BooleanArray>) -> Self {
+        let Some(kept) = kept else {
+            return self;
+        };
+        self.mapped(move |row| {
+            let mut kept_rows = kept
+                .iter()
+                .enumerate()
+                .filter(|(_, is_kept)| *is_kept == Some(true));
+            kept_rows.nth(row).map_or(0, |(input_row, _)| input_row)
+        })
     }
 
     /// Where a row came from.
@@ -215,7 +239,6 @@ mod tests {
     use arrow::array::{ArrayRef, AsArray, Int64Array};
     use arrow::datatypes::Int64Type;
     use arrow::record_batch::RecordBatch;
-    use std::sync::Arc;
 
     fn numbers(values: Range<i64>) -> RowBatch {
         let column: ArrayRef = Arc::new(Int64Array::from_iter_values(values));

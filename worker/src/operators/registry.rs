@@ -2,7 +2,7 @@
 
 use super::inspector::StateInspector;
 use super::unknown_retractions::UnknownRetractions;
-use super::{LaterState, Operator, OperatorError};
+use super::{FailedRows, LaterState, Operator, OperatorError};
 use crate::flow::debloat::Debloating;
 use crate::state::StateBackend;
 use arrow::datatypes::SchemaRef;
@@ -28,6 +28,8 @@ pub struct OperatorContext<'a> {
     pub output: &'a SchemaRef,
     /// How it treats retractions.
     pub retractions: &'a RetractionRule,
+    /// Takes the rows on which it fails, if they become dead letters.
+    pub failed_rows: Option<FailedRows>,
     /// Its state backend.
     pub backend: &'a StateBackend,
     /// The state that the replaced job had later, if the operator holds the rows of an upsert table.

@@ -1,12 +1,14 @@
 //! The head of a source task: polls a reader, computes columns, and generates watermarks per split.
 
+use super::calc::FilteredRows;
+use super::failed_rows::values_or_null;
 use super::origins::{BatchOrigins, first_error};
 use super::time::to_millis;
 use super::watermark::SplitWatermarks;
 use super::watermark_alignment::AlignedSubtask;
 use super::watermark_holder::{EventTimeSlot, HolderTracker, SourceClock};
 use super::window::WindowEnds;
-use super::{Calc, NO_WATERMARK, OperatorError};
+use super::{Calc, FailedRows, NO_WATERMARK, OperatorError};
 use arrow::array::ArrayRef;
 use arrow::buffer::NullBuffer;
 use holdfast_common::CheckpointId;
@@ -47,6 +49,7 @@ pub enum SourceStep {
 pub struct SourceHead {
     reader: Box<dyn SourceReader>,
     computed: Option<Calc>,
+    failed_rows: Option<FailedRows>,
     watermark: Option<WatermarkSpec>,
     marks: SplitWatermarks,
     holder: HolderTracker,
@@ -73,6 +76,13 @@ pub struct SourceHead {
     origins: Option<BatchOrigins>,
     /// For a seeded bug: what the last checkpoint saved.
     saved: Vec<SplitState>,
+}
+
+/// A reader's rows in the table's schema.
+struct TableRows {
+    rows: RowBatch,
+    /// The watermark that each row yields, if the table has one.
+    marks: Option<ArrayRef>,
 }
 
 /// Times that steer watermark generation.
@@ -102,6 +112,7 @@ impl SourceHead {
         let mut head = Self {
             reader,
             computed: spec.computed.clone().map(Calc::new),
+            failed_rows: None,
             watermark: spec.watermark.clone(),
             marks: SplitWatermarks::new(idle_ms),
             holder: HolderTracker::default(),
@@ -142,6 +153,13 @@ impl SourceHead {
         {
             watermark.expression = drawing;
         }
+        self
+    }
+
+    /// Sends the rows there whose computed columns or watermark fail, instead of failing the attempt.
+    #[must_use]
+    pub fn with_failed_rows(mut self, failed_rows: Option<FailedRows>) -> Self {
+        self.failed_rows = failed_rows;
         self
     }
 
@@ -319,17 +337,62 @@ impl SourceHead {
         None
     }
 
-    /// Puts a batch's rows into `held`, and watermarks between them where a row would slip into a window that has ended.
-    fn take(&mut self, split: usize, rows: RowBatch) -> Result<(), OperatorError> {
+    /// Evaluates the computed columns and the watermark.
+    fn compute(&self, rows: RowBatch) -> Result<TableRows, OperatorError> {
         let rows = match &self.computed {
-            Some(calc) => calc.apply(rows.clone()).map_err(|error| {
-                first_error(&rows, self.origins.as_ref(), |rows| calc.apply(rows)).unwrap_or(error)
-            })?,
+            Some(calc) => calc.apply(rows)?,
             None => rows,
         };
+        if let Some(failed_rows) = &self.failed_rows {
+            failed_rows.check_event_times(&rows)?;
+        }
+        let marks = self
+            .watermark
+            .as_ref()
+            .map(|spec| spec.expression.evaluate(&rows.batch));
+        Ok(TableRows {
+            marks: marks.transpose()?,
+            rows,
+        })
+    }
+
+    /// The same for a batch that has failed with `error`, whose failed rows become dead letters if they can.
+    fn compute_rest(&mut self, rows: &RowBatch, error: OperatorError) -> Result<TableRows, OperatorError> {
+        let origins = self.origins.take();
+        let compute = |rows| self.compute(rows).map(|computed| computed.rows);
+        let Some(failed_rows) = &self.failed_rows else {
+            return Err(first_error(rows, origins.as_ref(), compute).unwrap_or(error));
+        };
+        let FilteredRows { rows, kept } = failed_rows.evaluate_rest(
+            rows,
+            origins.as_ref(),
+            self.computed
+                .as_ref()
+                .map_or(rows.batch.schema_ref(), Calc::schema),
+            |rows| compute(rows).map(|rows| FilteredRows { rows, kept: None }),
+            |row, key| match &self.computed {
+                Some(calc) => calc.deletion(row, key),
+                None => Ok(Some(row)),
+            },
+        )?;
+        self.origins = origins.map(|origins| origins.filtered(kept));
+        // The deletion that replaces a failed row may yield no watermark.
+        let marks = self.watermark.as_ref().map(|spec| {
+            let time_type = rows.batch.column(spec.column).data_type();
+            values_or_null(&spec.expression, &rows.batch, time_type, |_, _| {})
+        });
+        Ok(TableRows {
+            marks: marks.transpose()?,
+            rows,
+        })
+    }
+
+    /// Puts a batch's rows into `held`, and watermarks between them where a row would slip into a window that has ended.
+    fn take(&mut self, split: usize, rows: RowBatch) -> Result<(), OperatorError> {
+        let computed = self.compute(rows.clone());
+        let TableRows { rows, marks } = computed.or_else(|error| self.compute_rest(&rows, error))?;
         let mut next = 0;
-        if let Some(spec) = &self.watermark {
-            let (column, marks) = (spec.column, spec.expression.evaluate(&rows.batch)?);
+        if let Some((column, marks)) = self.watermark.as_ref().map(|spec| spec.column).zip(marks) {
             if split >= self.marks.len() {
                 self.list_splits(&BTreeMap::new());
             }

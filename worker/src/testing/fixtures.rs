@@ -111,6 +111,7 @@ pub fn graph(parallelism: u32, slide_ms: i64, size_ms: i64, delay_ms: i64) -> Jo
     let node = |uid: &str, spec, schema| OperatorNode {
         lines: Vec::new(),
         retractions: Default::default(),
+        failed_rows: None,
         uid: uid.to_owned(),
         name: uid.to_owned(),
         spec,

@@ -5,6 +5,7 @@
 //! | `test.Twice` | scalar | Twice its argument, or three times if a jar has `v2` in its name |
 //! | `test.Strict` | scalar | Its argument. It throws for NULL and for a negative number. |
 //! | `test.Random` | scalar | A random number below 1,000, for any arguments. It claims to be deterministic. |
+//! | `test.Flaky` | scalar | Its argument. It throws in two calls of three, at random. |
 //! | `test.Exit` | scalar | Its runner crashes. |
 //! | `test.Series` | table | The numbers from 1 to its argument |
 //! | `test.RandomRows` | table | Up to three random numbers below 5. It claims to be deterministic. |
@@ -76,7 +77,7 @@ impl FunctionResolver for TestFunctionResolver {
     fn describe(&self, request: &DescribeRequest) -> Result<CallDescription, UdfError> {
         let class = request.function.class.as_str();
         let (kind, argument, result) = match class {
-            "test.Twice" | "test.Strict" | "test.Random" | "test.Exit" => {
+            "test.Twice" | "test.Strict" | "test.Random" | "test.Flaky" | "test.Exit" => {
                 (FunctionKind::Scalar, "BIGINT", "BIGINT")
             }
             "test.Series" | "test.RandomRows" => (FunctionKind::Table, "BIGINT", "ROW<`n` BIGINT>"),
@@ -182,6 +183,7 @@ impl TestFunctionChannel {
             _ if argument == Some(BAD_NUMBER) => return None,
             "test.Twice" => vec![argument.map(|number| number * factor)],
             "test.Random" => vec![random(1000)],
+            "test.Flaky" => (self.shared.below(3) == 0).then(|| vec![argument])?,
             "test.Series" => (1..=argument.unwrap_or(0)).map(Some).collect(),
             "test.RandomRows" => (0..self.shared.below(4)).map(|_| random(5)).collect(),
             _ => vec![Some(argument.filter(|number| *number >= 0)?)],

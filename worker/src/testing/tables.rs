@@ -5,6 +5,8 @@
 //! a `ROW` is like `a=1|b=x`. A sink, `ROWS('')`, takes upserts if it has a primary key, and else all changes. It
 //! commits its output with each checkpoint, unless it has the option `writes-at-once`.
 //!
+//! With the option `has-origins`, the origins of a table's rows are `#1`, `#2` and so on.
+//!
 //! A table of the connector `cdc` can read its snapshot again. Its rows `BEGIN`, `END` and `TRUNCATE` are markers.
 
 use crate::engine::{RestoreState, VertexRestore, remap};
@@ -18,6 +20,7 @@ use holdfast_common::{AttemptId, CheckpointId, JobId};
 use holdfast_dataflow::connector::*;
 use holdfast_dataflow::descriptor::{ConnectorDescriptor, LocationOption, OptionRole, SinkKind};
 use holdfast_dataflow::graph::{JobGraph, TableSpec};
+use holdfast_dataflow::rejection::RowOrigins;
 use holdfast_dataflow::resnapshot::{SnapshotMarker, SnapshotSupport};
 use parking_lot::Mutex;
 use std::collections::BTreeMap;
@@ -255,6 +258,8 @@ struct TextTable {
     subtask: u32,
     /// The next row that is read.
     next: usize,
+    /// The first row of the last batch.
+    batch_start: usize,
 }
 
 impl TextTable {
@@ -276,6 +281,7 @@ impl TestConnectors {
                 .collect(),
             subtask: 0,
             next: 0,
+            batch_start: 0,
         })
     }
 }
@@ -451,6 +457,7 @@ impl SourceReader for TextTable {
             .take(most)
             .take_while(|row| parse_marker(row).is_none());
         let rows = &left[..unmarked.count()];
+        self.batch_start = self.next;
         self.next += rows.len();
         let kinds = rows
             .iter()
@@ -458,6 +465,12 @@ impl SourceReader for TextTable {
             .collect();
         let rows = parse(rows, &self.spec.schema).map_err(bad)?;
         Ok(SourcePoll::Changes(SourceBatch { split: 0, rows }, kinds))
+    }
+
+    fn origins(&self) -> Option<RowOrigins> {
+        let first = self.batch_start + 1;
+        let origins: RowOrigins = Arc::new(move |row| format!("#{}", first + row));
+        self.spec.options.contains_key("has-origins").then_some(origins)
     }
 
     fn splits(&self) -> Vec<String> {

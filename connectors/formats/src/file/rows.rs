@@ -5,8 +5,7 @@ use crate::conform::conform;
 use crate::error::FileError;
 use arrow::datatypes::SchemaRef;
 use arrow::record_batch::RecordBatch;
-use arrow::util::display::{ArrayFormatter, FormatOptions};
-use serde_json::Value;
+use holdfast_dataflow::dead_letter::row_as_json;
 
 /// An open file.
 pub struct ConformingReader {
@@ -54,7 +53,7 @@ impl ConformingReader {
                 Err(reason) => {
                     // An incompatible type is an error of the file, not of this row.
                     conform(&rows.slice(0, 0), &self.columns)?;
-                    let bytes = as_json(&rows).into_bytes();
+                    let bytes = row_as_json(&rows, 0).into_bytes();
                     break RowChunk::Unreadable {
                         reason: reason.to_string(),
                         bytes,
@@ -66,18 +65,4 @@ impl ConformingReader {
         self.pending = (left > 0).then(|| decoded.slice(count, left));
         Ok(Some(chunk))
     }
-}
-
-/// The first row as a JSON object of strings. Bytes are hexadecimal.
-fn as_json(rows: &RecordBatch) -> String {
-    let options = FormatOptions::new();
-    let columns = rows.schema_ref().fields().iter().zip(rows.columns());
-    let members = columns.map(|(field, values)| {
-        let formatter = ArrayFormatter::try_new(values, &options).ok();
-        let text = formatter
-            .filter(|_| values.is_valid(0))
-            .map(|f| f.value(0).to_string());
-        (field.name().clone(), text.map_or(Value::Null, Value::String))
-    });
-    Value::Object(members.collect()).to_string()
 }

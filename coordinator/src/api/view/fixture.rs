@@ -45,6 +45,7 @@ pub(crate) fn graph() -> JobGraph {
         chain: vec![OperatorNode {
             lines: Vec::new(),
             retractions: Default::default(),
+            failed_rows: None,
             uid: format!("uid-{id}"),
             name: name.into(),
             spec,

@@ -5,6 +5,7 @@ mod function_calls;
 mod non_deterministic;
 mod optimize;
 mod simplify;
+pub(super) mod subquery_bounds;
 pub(super) mod time_zone;
 
 pub(super) use function_calls::CallNumbers;

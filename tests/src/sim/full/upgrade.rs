@@ -39,6 +39,7 @@ fn add_calc(vertex: &mut Vertex) {
         OperatorNode {
             lines: Vec::new(),
             retractions: Default::default(),
+            failed_rows: None,
             uid,
             name: "Calc".to_owned(),
             spec: OperatorSpec::Calc(calc),

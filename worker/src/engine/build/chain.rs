@@ -2,7 +2,7 @@
 
 use super::{InheritedState, TaskBuilder};
 use crate::engine::error::EngineError;
-use crate::engine::rejections::{DiscardingWriter, is_discarded};
+use crate::engine::rejections::{DiscardingWriter, TaskRejections, is_discarded};
 use crate::engine::restore::VertexState;
 use crate::engine::watermark_alignment::shares_connection;
 use crate::flow::cell::TaskCell;
@@ -86,7 +86,7 @@ impl TaskBuilder<'_> {
         uid: &str,
         subtask: u32,
         state: Option<VertexState<'_>>,
-        rejections: &Arc<Rejections>,
+        rejections: &TaskRejections,
     ) -> Result<SourceHead, EngineError> {
         let mut splits = state.map(|s| s.splits(uid)).unwrap_or_default();
         let cell = self.cell(vertex.id, subtask)?;
@@ -100,7 +100,7 @@ impl TaskBuilder<'_> {
             warnings: counters.warnings.clone(),
             wake: cell.wake(),
             feature_level: self.deployment.feature_level,
-            rejections: Arc::clone(rejections),
+            rejections: Arc::clone(&rejections.of_source),
         };
         let mut restored: Vec<SplitState> = splits
             .iter()
@@ -174,6 +174,7 @@ impl TaskBuilder<'_> {
         };
         SourceHead::new(spec, reader, &splits, timing, self.env.clock.now_ms())
             .map(|head| head.with_runtime_context(&self.env.runtime()))
+            .map(|head| head.with_failed_rows(rejections.failed_rows(uid)))
             .map(|head| head.reporting_to(counters.event_time.clone()))
             .map(|head| head.aligned_as(self.join_alignment_group(spec, uid, &cell)))
             .map_err(EngineError::Build)
@@ -235,7 +236,7 @@ impl TaskBuilder<'_> {
         inputs: &[SchemaRef],
         cell: &TaskCell,
         inherited: &InheritedState<'_>,
-        rejections: &Arc<Rejections>,
+        rejections: &TaskRejections,
     ) -> Result<(Box<dyn Operator>, CurrentWatermark), EngineError> {
         let runtime = self.env.runtime();
         let watermark = runtime.watermark.clone();
@@ -280,6 +281,7 @@ impl TaskBuilder<'_> {
             inputs,
             output: &node.schema,
             retractions: &node.retractions,
+            failed_rows: rejections.failed_rows(&node.uid),
             backend: &backend,
             later: self.later_state(node, cell, &backend)?,
             runtime,
@@ -287,7 +289,7 @@ impl TaskBuilder<'_> {
             functions: self.deployment.functions.clone(),
             subtask: SinkContext {
                 is_replaying: self.tracks_replay,
-                ..self.sink_context(vertex, cell, node.uid.clone(), Arc::clone(rejections))
+                ..self.sink_context(vertex, cell, node.uid.clone(), Arc::clone(&rejections.of_sink))
             },
             label: operator_label(&node.name, &node.lines),
             written: cell.counters.records_out.clone(),

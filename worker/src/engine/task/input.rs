@@ -91,6 +91,9 @@ impl StreamTask {
 
     /// Passes a source's rows down the chain, so that an error can name the record at fault.
     fn process_traced(&mut self, rows: RowBatch, origins: Option<BatchOrigins>) -> Result<(), OperatorError> {
+        if let Some(slot) = &self.rejections.source_origins {
+            slot.lock().clone_from(&origins);
+        }
         let Some(tracer) = &self.rejections.tracer else {
             return self.chain.process(0, rows, &mut self.output);
         };

@@ -1,18 +1,20 @@
 //! Joins the rows of one batch with the replies of a function, which arrive in parts.
 
 use crate::operators::unnest::columns_of;
-use crate::operators::{OperatorError, batch_of, fan_out};
-use arrow::array::{Array, ArrayRef, AsArray, ListArray, UInt32Array, new_null_array};
+use crate::operators::{BatchOrigins, FailedRows, OperatorError, batch_of, fan_out};
+use arrow::array::{Array, ArrayRef, AsArray, BooleanArray, ListArray, UInt32Array, new_null_array};
 use arrow::buffer::OffsetBuffer;
 use arrow::compute::{concat, take, take_arrays};
 use arrow::datatypes::{DataType, Int32Type, SchemaRef};
 use arrow::record_batch::RecordBatch;
+use holdfast_dataflow::operator::{CallOutput, FunctionCallSpec};
 use holdfast_dataflow::rows::RowBatch;
 use holdfast_dataflow::udf::{CallReply, FunctionKind, UdfCall, UdfError, UdfErrorKind};
+use std::collections::BTreeSet;
 use std::sync::Arc;
 
-/// Bytes that a table function may emit for one row if state keeps them. They are one value, which is copied a few times.
-const COLLECTED_BYTES_MAX: usize = 64 << 20;
+/// Bytes that a table function may emit for one row if they are kept until the row is done. They are copied a few times.
+pub(super) const COLLECTED_BYTES_MAX: usize = 64 << 20;
 
 /// A batch of input, with the request that was sent for it.
 pub(super) struct CalledBatch {
@@ -32,10 +34,14 @@ pub(super) struct CalledBatch {
     /// What a table function has emitted for that row, if its rows are collected.
     collected: Vec<ArrayRef>,
     collected_bytes: usize,
+    /// The rows of the input that have become dead letters.
+    failed: BTreeSet<usize>,
+    /// Those of the input, if failed rows become dead letters.
+    pub origins: Option<BatchOrigins>,
 }
 
 /// For each row of a table function's reply, its row of the request.
-fn request_rows(reply: &CallReply) -> &[i32] {
+pub(super) fn request_rows(reply: &CallReply) -> &[i32] {
     let column = reply.batch.columns().get(1);
     match column.and_then(|column| column.as_primitive_opt::<Int32Type>()) {
         Some(rows) => rows.values(),
@@ -63,6 +69,8 @@ impl CalledBatch {
             replied: 0,
             collected: Vec::new(),
             collected_bytes: 0,
+            failed: BTreeSet::new(),
+            origins: None,
         }
     }
 
@@ -89,12 +97,78 @@ impl CalledBatch {
         is_used
     }
 
-    /// Fails if the function has thrown an exception, or if the reply does not continue the earlier ones.
-    pub fn check(&self, call: &UdfCall, reply: &CallReply) -> Result<(), OperatorError> {
-        if let Some(failure) = reply.failures.first() {
-            let error = OperatorError::function_exception(call, self.request.columns(), failure);
-            return Err(error.at_row(self.input_row(failure.row)));
+    /// Makes a dead letter of a row of the input.
+    pub fn reject(&mut self, row: usize, error: &OperatorError, failed_rows: &FailedRows) {
+        let replaced_by = failed_rows.rule.replacement.kind_for(self.rows.kind(row));
+        failed_rows.reject(&self.rows, row, self.origins.as_ref(), error, replaced_by);
+        self.failed.insert(row);
+    }
+
+    /// Takes the function's exceptions out of a reply. Each becomes a dead letter, or else fails the attempt.
+    pub fn take_failures(
+        &mut self,
+        call: &UdfCall,
+        reply: &mut CallReply,
+        failed_rows: Option<&FailedRows>,
+    ) -> Result<(), OperatorError> {
+        for failure in std::mem::take(&mut reply.failures) {
+            let row = self.input_row(failure.row);
+            let error = OperatorError::function_exception(call, self.request.columns(), &failure);
+            // Results that are emitted already cannot be taken back.
+            let is_whole = row < self.rows.len() && !(self.has_result && row == self.next_row);
+            match failed_rows.filter(|_| is_whole) {
+                Some(failed_rows) => self.reject(row, &error, failed_rows),
+                None => return Err(error.at_row(row)),
+            }
         }
+        Ok(())
+    }
+
+    /// Removes or replaces the failed rows among those that were completed last, and passes on the origins of the others.
+    fn without_failed(&self, rows: RowBatch, failed_rows: &FailedRows) -> Result<RowBatch, OperatorError> {
+        let first = self.next_row - rows.len();
+        let mut failed = self.failed.range(first..self.next_row).peekable();
+        let origins = || Some(self.origins.clone()?.mapped(move |row| first + row));
+        if failed.peek().is_none() {
+            failed_rows.pass_origins(origins);
+            return Ok(rows);
+        }
+        let mut kinds: Vec<_> = (0..rows.len()).map(|row| rows.kind(row)).collect();
+        let mut kept = vec![true; rows.len()];
+        for row in failed.map(|row| row - first) {
+            match failed_rows.rule.replacement.kind_for(kinds[row]) {
+                Some(kind) => kinds[row] = kind,
+                None => kept[row] = false,
+            }
+        }
+        let kept = BooleanArray::from(kept);
+        let rows = RowBatch::new(rows.batch, kinds).filter(&kept)?;
+        failed_rows.pass_origins(|| Some(origins()?.filtered(Some(kept))));
+        Ok(rows)
+    }
+
+    /// The next batch of output that a reply allows.
+    pub fn next_output(
+        &mut self,
+        spec: &FunctionCallSpec,
+        reply: &CallReply,
+        schema: &SchemaRef,
+        failed_rows: Option<&FailedRows>,
+    ) -> Result<RowBatch, OperatorError> {
+        self.check(&spec.call, reply)?;
+        let rows = match spec.output {
+            CallOutput::Value => self.with_values(reply, schema)?,
+            CallOutput::Array => self.with_arrays(&spec.call, reply, schema)?,
+            CallOutput::Rows { is_outer } => return self.with_rows(reply, is_outer, schema, failed_rows),
+        };
+        match failed_rows {
+            Some(failed_rows) => self.without_failed(rows, failed_rows),
+            None => Ok(rows),
+        }
+    }
+
+    /// Fails if the reply does not continue the earlier ones.
+    fn check(&self, call: &UdfCall, reply: &CallReply) -> Result<(), OperatorError> {
         let (len, rows) = (self.request.num_rows(), request_rows(reply));
         let possible = self.rows_done..len.min(reply.rows_done.saturating_add(1));
         let is_possible = |row: &i32| usize::try_from(*row).is_ok_and(|row| possible.contains(&row));
@@ -133,7 +207,7 @@ impl CalledBatch {
     }
 
     /// The rows that a reply of a scalar function completes, with their values.
-    pub fn with_values(&mut self, reply: &CallReply, schema: &SchemaRef) -> Result<RowBatch, OperatorError> {
+    fn with_values(&mut self, reply: &CallReply, schema: &SchemaRef) -> Result<RowBatch, OperatorError> {
         let end = self.input_row(reply.rows_done);
         let mut values = reply.batch.column(0).clone();
         self.replied = values.len();
@@ -148,11 +222,12 @@ impl CalledBatch {
     }
 
     /// The next batch of a table function's rows, each with its row of the input.
-    pub fn with_rows(
+    fn with_rows(
         &mut self,
         reply: &CallReply,
         is_outer: bool,
         schema: &SchemaRef,
+        failed_rows: Option<&FailedRows>,
     ) -> Result<RowBatch, OperatorError> {
         let rows_max = fan_out::rows_max(self.rows.batch.columns());
         let request_rows = request_rows(reply);
@@ -160,11 +235,14 @@ impl CalledBatch {
         while inputs.len() < rows_max {
             let request_row = request_rows.get(self.replied).map(|row| *row as usize);
             if self.next_row < self.input_row(request_row.unwrap_or(reply.rows_done)) {
-                if !std::mem::take(&mut self.has_result) && is_outer {
+                if !std::mem::take(&mut self.has_result) && is_outer && !self.failed.contains(&self.next_row)
+                {
                     inputs.push(self.next_row as u32);
                     results.push(None);
                 }
                 self.next_row += 1;
+            } else if request_row.is_some() && self.failed.contains(&self.next_row) {
+                self.replied += 1;
             } else if request_row.is_some() {
                 inputs.push(self.next_row as u32);
                 results.push(Some(self.replied as u32));
@@ -178,11 +256,21 @@ impl CalledBatch {
         let inputs = UInt32Array::from(inputs);
         let mut columns = take_arrays(self.rows.batch.columns(), &inputs, None)?;
         columns.extend(columns_of(take_or_null(reply.batch.column(0), results)?)?);
-        Ok(RowBatch::new(batch_of(schema, columns, inputs.len())?, kinds))
+        let rows = RowBatch::new(batch_of(schema, columns, inputs.len())?, kinds);
+        if let Some(failed_rows) = failed_rows {
+            failed_rows.pass_origins(|| {
+                Some(
+                    self.origins
+                        .clone()?
+                        .mapped(move |row| inputs.value(row) as usize),
+                )
+            });
+        }
+        Ok(rows)
     }
 
     /// The rows that a reply of a table function completes, each with an array of all that the function has emitted for it.
-    pub fn with_arrays(
+    fn with_arrays(
         &mut self,
         call: &UdfCall,
         reply: &CallReply,

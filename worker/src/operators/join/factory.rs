@@ -21,14 +21,16 @@ impl OperatorFactory for JoinSpec {
 
     fn create(&self, context: OperatorContext<'_>) -> Result<Box<dyn Operator>, BuildError> {
         let has_ttl = self.sides.iter().any(|side| side.ttl_ms.is_some());
-        Ok(Box::new(Join::new(
+        let mut join = Join::new(
             self,
             [context.input(0)?, context.input(1)?],
             context.output.clone(),
             context.backend,
             &context.runtime,
             context.unknown_retractions(has_ttl),
-        )?))
+        )?;
+        join.failed_rows = context.failed_rows;
+        Ok(Box::new(join))
     }
 }
 

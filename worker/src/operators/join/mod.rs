@@ -29,9 +29,11 @@ mod tests;
 pub(super) use factory::join_fields;
 
 use super::conversions::RowConversion;
-use super::time::{times_ms, window_closes_ms};
+use super::time::{times_ms, to_millis, window_closes_ms};
 use super::unknown_retractions::UnknownRetractions;
-use super::{Collector, END_WATERMARK, NO_WATERMARK, Operator, OperatorError, RuntimeProperties, batch_of};
+use super::{
+    Collector, END_WATERMARK, FailedRows, NO_WATERMARK, Operator, OperatorError, RuntimeProperties, batch_of,
+};
 use crate::keys::canonical::KeyBatch;
 use crate::keys::row::RowDecoder;
 use crate::operators::processing_time::ProcessingTime;
@@ -70,6 +72,7 @@ pub struct Join {
     time_ms: i64,
     late_rows: u64,
     unknown: UnknownRetractions,
+    failed_rows: Option<FailedRows>,
 }
 
 /// Which rows of one side are emitted without a row of the other side.
@@ -138,6 +141,7 @@ impl Join {
             time_ms: NO_WATERMARK,
             late_rows: 0,
             unknown,
+            failed_rows: None,
         })
     }
 
@@ -162,7 +166,11 @@ impl Join {
             Some(JoinTime::Interval {
                 columns: Some(columns),
                 ..
-            }) => times_ms(&rows.batch, columns[side])?.to_vec(),
+            }) => match self.emits_pairs() {
+                true => times_ms(&rows.batch, columns[side])?.to_vec(),
+                // In a subquery, a row without a time has no partner.
+                false => to_millis(rows.batch.column(columns[side]))?.0.to_vec(),
+            },
             Some(JoinTime::Window { ends, zone }) => {
                 let mut times_ms = window_closes_ms(&rows.batch, ends[side], zone)?;
                 let in_time: Vec<bool> = times_ms.iter().map(|time_ms| *time_ms > self.time_ms).collect();

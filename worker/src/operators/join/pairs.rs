@@ -4,7 +4,7 @@
 use super::probe::{OutputIndices, ProbeBatch, ProbeChange, in_order, kind_of, pick};
 use super::rows::ScanCursor;
 use super::{Join, LEFT, OuterEmission};
-use crate::operators::calc::condition;
+use crate::operators::failed_rows::join_condition;
 use crate::operators::{OperatorError, batch_of};
 use crate::state::StateError;
 use arrow::array::{Array, RecordBatch};
@@ -111,9 +111,12 @@ impl Join {
             batch_of(&self.pair_schema, columns, found.rows.len())
         };
         let expr = self.spec.condition.as_ref().filter(|_| !found.rows.is_empty());
+        let failed_rows = self.failed_rows.as_ref();
         if self.only_inserts_pairs(probe) {
             let pairs = pairs()?;
-            let meets = expr.map(|expr| condition(expr, &pairs)).transpose()?;
+            let meets = expr
+                .map(|expr| join_condition(expr, &pairs, failed_rows))
+                .transpose()?;
             let pairs = RowBatch::from(pairs);
             let pairs = match meets {
                 Some(meets) => pairs.filter(&meets)?,
@@ -121,7 +124,9 @@ impl Join {
             };
             return Ok(batch_of(&self.schema, pairs.batch.columns().to_vec(), pairs.len())?.into());
         }
-        let meets = expr.map(|expr| condition(expr, &pairs()?)).transpose()?;
+        let meets = expr
+            .map(|expr| join_condition(expr, &pairs()?, failed_rows))
+            .transpose()?;
         let meets = |candidate: &usize| {
             meets
                 .as_ref()

@@ -13,7 +13,7 @@ use crate::state::table::EntryIndex;
 use arrow::array::{Array, ArrayRef, UInt32Array};
 use arrow::buffer::NullBuffer;
 use arrow::compute::take;
-use holdfast_dataflow::operator::JoinSpec;
+use holdfast_dataflow::operator::{JoinSpec, JoinTime};
 use holdfast_dataflow::rows::{RowBatch, RowKind};
 
 /// One input batch and the progress of its probe. The other side's rows stay where they are until it has ended.
@@ -26,7 +26,7 @@ pub struct ProbeBatch {
     /// The pairs of one step: each repeats a row of the probe.
     pub pairs_max: usize,
     encoder: RowEncoder,
-    /// Null where a key is NULL that equals nothing.
+    /// Null where a key is NULL that equals nothing, or where the time of an interval join is.
     has_key: Option<NullBuffer>,
     /// The columns of the sink's key, if deletes are forwarded.
     sink_key: Option<Vec<PhysicalColumn>>,
@@ -113,8 +113,16 @@ impl ProbeBatch {
         times_ms: Vec<i64>,
     ) -> Result<Self, OperatorError> {
         let keys = spec.sides[side].keys.iter().zip(&spec.nulls_equal);
-        let has_key = keys.filter(|(_, equal)| !**equal).fold(None, |all, (key, _)| {
-            NullBuffer::union(all.as_ref(), rows.batch.column(*key).logical_nulls().as_ref())
+        let time = match spec.time {
+            Some(JoinTime::Interval { columns, .. }) => columns.map(|columns| columns[side]),
+            Some(JoinTime::Window { .. }) | None => None,
+        };
+        let compared = keys
+            .filter(|(_, equal)| !**equal)
+            .map(|(key, _)| *key)
+            .chain(time);
+        let has_key = compared.fold(None, |all, column| {
+            NullBuffer::union(all.as_ref(), rows.batch.column(column).logical_nulls().as_ref())
         });
         let forwarded = spec.sides[side].forwards_deletes.as_ref();
         let sink_key = forwarded.filter(|_| rows.kinds.is_some()).map(|forwarded| {

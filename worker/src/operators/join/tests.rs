@@ -111,3 +111,36 @@ fn a_wide_row_meets_its_partners_in_small_batches() {
     assert_eq!(count(&job.rows("+I 1 1000000")), 50);
     assert_eq!(LARGEST_STEP.get(), 8);
 }
+
+const PAID: &str =
+    "(SELECT * FROM other p WHERE p.k = o.k AND p.ts BETWEEN o.ts AND o.ts + INTERVAL '10' SECOND)";
+
+#[test]
+fn a_subquery_with_a_time_condition_emits_each_row_once() {
+    let mut paid = Example::of(&format!("SELECT v FROM timed o WHERE EXISTS {PAID}"));
+    let mut unpaid = Example::of(&format!("SELECT v FROM timed o WHERE NOT EXISTS {PAID}"));
+    let orders = "1 1 0, 2 2 0, 3 3 null, null 4 0";
+    assert_eq!([paid.rows(orders), unpaid.rows(orders)], ["", "+I 3, +I 4"]);
+    let payments = "1 0 10, 1 0 10, 3 0 null, 2 0 11";
+    assert_eq!([paid.right(payments), unpaid.right(payments)], ["+I 1", ""]);
+    assert_eq!([paid.restore_after(1), unpaid.restore_after(1)], ["", ""]);
+    let later = "2 5 11";
+    assert_eq!([paid.rows(later), unpaid.rows(later)], ["+I 5", "+I 2"]);
+}
+
+#[test]
+fn a_subquery_with_a_time_condition_forgets_its_rows() {
+    for test in ["EXISTS", "NOT EXISTS"] {
+        let mut job = Example::of(&format!("SELECT v FROM timed o WHERE {test} {PAID}"));
+        let mut emitted = 0;
+        for first in [0, 1000] {
+            emitted += count(&job.rows(&rows(first..first + 1000, |n| {
+                format!("{} {n} {}", n % 2 * n, 20 * n)
+            })));
+            emitted += count(&job.right(&rows(first..first + 1000, |n| format!("{} 0 {}", n / 2, 20 * n))));
+        }
+        job.restore_after(0);
+        assert_eq!(emitted, if test == "EXISTS" { 1 } else { 1998 });
+        assert!(job.stored().len() < 10_000, "{} bytes", job.stored().len());
+    }
+}

@@ -43,6 +43,7 @@ impl TemporalJoin {
         let convert = move |key: &mut KeyHistory, version| key.convert(&conversions, version);
         Ok(Self {
             schema: context.output.clone(),
+            failed_rows: context.failed_rows.clone(),
             table: StateTable::new(TABLE, context.backend, spec.ttl_ms)?.converting(convert)?,
             keys: KeyBatch::default(),
             decoders: [

@@ -16,7 +16,8 @@ mod state;
 #[cfg(test)]
 mod tests;
 
-use super::calc::condition;
+use super::FailedRows;
+use super::failed_rows::join_condition;
 use super::time::{times_ms, to_millis};
 use super::{Collector, Operator, OperatorError, OperatorPoll, ProcessingTime, RuntimeProperties, batch_of};
 use crate::keys::canonical::KeyBatch;
@@ -50,6 +51,7 @@ pub struct TemporalJoin {
     watermark_ms: i64,
     ttl_clock: TtlClock,
     warnings: Arc<Warnings>,
+    failed_rows: Option<FailedRows>,
 }
 
 /// The clock by which keys expire. It stops while event time is stalled, or the rows that wait would expire with their keys.
@@ -177,7 +179,7 @@ impl TemporalJoin {
             return Ok(has_version);
         };
         let candidates = filter_record_batch(pairs, &BooleanArray::from(has_version.clone()))?;
-        let meets = condition(expr, &candidates)?;
+        let meets = join_condition(expr, &candidates, self.failed_rows.as_ref())?;
         for (matches, meets) in has_version.iter_mut().filter(|has| **has).zip(&meets) {
             *matches = meets == Some(true);
         }

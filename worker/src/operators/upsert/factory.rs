@@ -6,6 +6,7 @@ use crate::operators::inspector::{CheckpointTable, StateInspector, StoredRows, i
 use crate::operators::registry::{BuildError, OperatorContext, OperatorFactory};
 use crate::state::StateError;
 use holdfast_dataflow::operator::{MaterializeSpec, NormalizeSpec, RecallSpec};
+use holdfast_dataflow::retractions::RetractionRule;
 
 impl OperatorFactory for NormalizeSpec {
     const STATE_INSPECTOR: Option<StateInspector> = Some(StateInspector {
@@ -63,7 +64,9 @@ impl OperatorFactory for RecallSpec {
 
     fn create(&self, context: OperatorContext<'_>) -> Result<Box<dyn Operator>, BuildError> {
         Ok(Box::new(ByKey::new(
-            Recall,
+            Recall {
+                drops_unknown: matches!(context.retractions, RetractionRule::RecallKnownRows),
+            },
             &self.keys,
             self.ttl_ms,
             context.output.clone(),

@@ -8,12 +8,15 @@ use crate::state::table::EntryIndex;
 use holdfast_dataflow::rows::RowBatch;
 
 /// The rule of a [`holdfast_dataflow::operator::RecallSpec`].
-pub struct Recall;
+pub struct Recall {
+    /// See [`holdfast_dataflow::retractions::RetractionRule::RecallKnownRows`].
+    pub drops_unknown: bool,
+}
 
 impl UpsertRule for Recall {
     const EMITS_UPSERTS: bool = false;
 
-    /// A row that has expired, or came before the job began, is retracted as it is.
+    /// A row that has expired, or came before the job began, is retracted as it is, unless such retractions are dropped.
     fn apply(&self, state: &mut KeyedRows, rows: &RowBatch, slots: &[EntryIndex]) -> Result<(), StateError> {
         let encoder = RowEncoder::new(rows.batch.columns())?;
         let mut values = Vec::new();
@@ -27,6 +30,9 @@ impl UpsertRule for Recall {
             } else {
                 versions.pop()
             };
+            if self.drops_unknown && earlier.is_none() && !kind.is_accumulate() {
+                continue;
+            }
             state.emit(earlier.as_deref().unwrap_or(&values), kind)?;
         }
         Ok(())

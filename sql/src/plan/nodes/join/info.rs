@@ -113,12 +113,16 @@ impl JoinInfo {
             return info;
         }
         info.bound = window(&info.keys, &sides, attributes);
-        // As in Flink, times do not bound IN and EXISTS.
         if info.bound.is_none()
-            && join.options.emits_both_sides()
+            && (join.options.emits_both_sides() || join.options.is_bounded_subquery)
             && let Some((bound, rest)) = interval(&conditions, &join.inputs, &sides, attributes)
         {
-            info = JoinInfo::unbounded(&rest, &sides);
+            let untimed = JoinInfo::unbounded(&rest, &sides);
+            // An equality of the times stays a key of a subquery, which would otherwise lose its parallelism.
+            if join.options.emits_both_sides() {
+                info.keys = untimed.keys;
+            }
+            info.rest = untimed.rest;
             info.bound = Some(bound);
         }
         info

@@ -47,6 +47,8 @@ pub(crate) struct JoinOptions {
     pub is_reordered: bool,
     /// Whether the optimizer has moved or derived conditions of it, which it must not do twice.
     pub is_rewritten: bool,
+    /// Whether a semi or anti join is an interval join. Any other join is one as soon as it has a time condition.
+    pub is_bounded_subquery: bool,
 }
 
 impl JoinOptions {
@@ -58,6 +60,7 @@ impl JoinOptions {
             ttl_ms: [None; 2],
             is_reordered: false,
             is_rewritten: false,
+            is_bounded_subquery: false,
         }
     }
 
