@@ -58,6 +58,7 @@
 //! | 5 | workers get the coordinators' time; manifests name their log position ([`COMMIT_DEADLINES`]) |
 //! | 5 | checkpoints identify directories and partitions, and positions say when they were read ([`CONNECTOR_IDENTITY`]) |
 //! | 5 | sources apply the truncate events of change formats ([`TRUNCATE_EVENTS`]) |
+//! | 5 | a new cluster waits for its recovery ([`RECOVERY_WAIT`]); the log has the clean-up of ended jobs ([`ENDED_JOBS`]) |
 
 /// The level of this build. Raised by one whenever a release writes what its predecessor does not understand.
 pub const FEATURE_LEVEL: u32 = 5;
@@ -255,6 +256,12 @@ pub const CONNECTOR_IDENTITY: u32 = 5;
 
 /// From this level on a source applies the truncate events of a change format, and checkpoints have its tally of rows.
 pub const TRUNCATE_EVENTS: u32 = 5;
+
+/// A cluster that is founded from this level on serves no keys or znodes while snapshot storage has a lost namesake.
+pub const RECOVERY_WAIT: u32 = 5;
+
+/// From this level on the log has the summary of an ended job and the end of its clean-up, and can discard its checkpoints.
+pub const ENDED_JOBS: u32 = 5;
 
 /// From this level on the leader puts the events of the failover timeline into the log.
 pub const TIMELINE: u32 = 2;

@@ -205,6 +205,15 @@ pub fn job_prefix(cluster: ClusterId, job: JobId) -> String {
     format!("{}/{job}", jobs_prefix(cluster))
 }
 
+/// The job below whose [`job_prefix`] an object is.
+#[must_use]
+pub fn job_of(path: &str) -> Option<JobId> {
+    match path.splitn(4, '/').collect::<Vec<_>>()[..] {
+        [_, "jobs", job, _] => job.parse().ok(),
+        _ => None,
+    }
+}
+
 /// Everything of one checkpoint by one attempt.
 #[must_use]
 pub fn checkpoint_prefix(
@@ -339,6 +348,7 @@ mod tests {
         );
         assert_eq!(parse_checkpoint_path(cluster, JobId(8), &path), None);
         assert_eq!(mark_beside(&path), Some(mark(cluster)));
+        assert_eq!((job_of(&path), job_of(&mark(cluster))), (Some(job), None));
         let copy = local_copy(&path).and_then(|name| parse_local_copy(&name));
         assert_eq!(copy, Some((job, CheckpointId(12))));
         assert_eq!(local_copy(&mark(cluster)), None);

@@ -8,9 +8,10 @@ use crate::control::{ControlHub, VERSION};
 use crate::features::too_new;
 use crate::leader::blocklist::BlocklistSettings;
 use crate::leader::lifecycle::{LeaderDeps, lead};
-use crate::leader::ports::TcpDialer;
+use crate::leader::ports::{Snapshots, TcpDialer};
 use crate::leader::warm_plans::warm_plans;
 use crate::live::LiveView;
+use crate::recovery::lost_clusters::check_new_cluster;
 use crate::recovery::periodic_backup::{self, BackupSettings};
 use crate::recovery::stale_log::{StaleLogCheck, earlier_verdict};
 use crate::results::ResultRelay;
@@ -176,12 +177,17 @@ async fn run_until(
     };
     let mut leading = tokio::spawn(lead(deps, stop.clone()));
     let (backup_failures, backup_failures_reader) = watch::channel(None);
+    let (check_failure, lost_cluster_check) = watch::channel(None);
+    let checked_storage = settings
+        .awaits_recovery
+        .then_some(snapshots.as_ref() as &dyn Snapshots);
     let api_deps = ApiDeps {
         handle: handle.clone(),
         planner: planner.clone(),
         snapshots: snapshots.clone(),
         live: live_reader,
         backup_failures: backup_failures_reader,
+        lost_cluster_check,
         relay,
         zookeeper: zookeeper.handle.clone(),
         workers,
@@ -207,6 +213,7 @@ async fn run_until(
         error = zookeeper.failure() => Err(error.into()),
         never = periodic_backup::run(snapshots.as_ref(), &handle, settings.backups, backup_failures) => match never {},
         never = watch_storage(&snapshots, &handle) => match never {},
+        never = check_new_cluster(checked_storage, &handle, clock.clone(), check_failure) => match never {},
         never = warm_plans(&handle, &planner) => match never {},
         never = watch_clock(&handle, clock, incarnation) => match never {},
     };
@@ -302,6 +309,8 @@ struct CoordinatorSettings {
     heartbeat_timeout: Duration,
     blocklist: BlocklistSettings,
     backups: Option<BackupSettings>,
+    /// A new cluster looks for a lost one in its snapshot storage.
+    awaits_recovery: bool,
 }
 
 impl CoordinatorSettings {
@@ -333,6 +342,7 @@ impl CoordinatorSettings {
             heartbeat_timeout,
             blocklist: BlocklistSettings::read(config)?,
             backups: BackupSettings::read(config)?,
+            awaits_recovery: config.get(&options::AWAIT_RECOVERY)? && !validation::is_zookeeper_only(config),
         })
     }
 }

@@ -6,6 +6,7 @@
 
 use crate::{SnapshotStore, StorageError};
 use bytes::Bytes;
+use holdfast_common::location::StoreKind;
 use holdfast_common::{ClusterId, layout};
 
 /// The content of the marker, for an administrator who finds it.
@@ -64,6 +65,13 @@ impl SnapshotStore {
         self.create(&mark, Bytes::from_static(TEXT.as_bytes()))
             .await
             .map(drop)
+    }
+
+    /// Whether the store is an object store's bucket or container. Unlike a path of a file system, its address cannot come to
+    /// lead elsewhere.
+    #[must_use]
+    pub fn is_bucket(&self) -> bool {
+        !matches!(self.location.kind, StoreKind::Local | StoreKind::Hdfs)
     }
 
     /// Creates the marker once more, which must fail.

@@ -111,6 +111,12 @@ impl JobDirectory {
         Ok(OutputDirectory { id, ..found })
     }
 
+    /// Whether the job's marker file is there.
+    #[must_use]
+    pub fn has_marker(&self) -> bool {
+        self.marker().exists()
+    }
+
     /// Removes the marker of a job that has ended.
     pub fn unmark(&self) {
         // A marker that stays is one hidden file.

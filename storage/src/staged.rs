@@ -10,8 +10,8 @@ pub(crate) fn is_staged(path: &str) -> bool {
     !number.is_empty() && number.bytes().all(|byte| byte.is_ascii_digit())
 }
 
-/// All of them below a directory, as paths from there.
-pub(crate) fn find(directory: &Path) -> Result<Vec<String>, Error> {
+/// All of them below a directory, as paths from there with their sizes.
+pub(crate) fn find(directory: &Path) -> Result<Vec<(String, u64)>, Error> {
     let (mut found, mut unseen) = (Vec::new(), vec![String::new()]);
     while let Some(below) = unseen.pop() {
         let entries = match std::fs::read_dir(directory.join(&below)) {
@@ -34,7 +34,9 @@ pub(crate) fn find(directory: &Path) -> Result<Vec<String>, Error> {
                 Err(e) if e.kind() == ErrorKind::NotFound => {}
                 Err(e) => return Err(e),
                 Ok(kind) if kind.is_dir() => unseen.push(path),
-                Ok(_) if is_staged(&path) => found.push(path),
+                Ok(_) if is_staged(&path) => {
+                    found.push((path, entry.metadata().map_or(0, |file| file.len())))
+                }
                 Ok(_) => {}
             }
         }

@@ -327,6 +327,15 @@ impl SnapshotStore {
     }
 
     pub(crate) async fn list_unmarked(&self, prefix: &str) -> Result<Vec<String>, StorageError> {
+        let listed = self.list_sizes(prefix).await?;
+        Ok(listed.into_iter().map(|(path, _)| path).collect())
+    }
+
+    /// As [`Self::list`], with each object's size in bytes. It does not look for the cluster's marker.
+    ///
+    /// # Errors
+    /// If the store does not answer.
+    pub async fn list_sizes(&self, prefix: &str) -> Result<Vec<(String, u64)>, StorageError> {
         let full = self.location.join(prefix)?;
         let mut listing = self.location.store.list(Some(&full));
         let mut paths = Vec::new();
@@ -335,7 +344,7 @@ impl SnapshotStore {
             .await?;
         loop {
             match next {
-                Some(Ok(meta)) => paths.push(self.location.strip(&meta.location)),
+                Some(Ok(meta)) => paths.push((self.location.strip(&meta.location), meta.size)),
                 None => break,
                 Some(Err(object_store::Error::NotFound { .. })) => {
                     paths.clear();
@@ -353,9 +362,9 @@ impl SnapshotStore {
                 .on_files("list", prefix, move || staged::find(&directory))
                 .await?;
             let base = prefix.trim_end_matches('/');
-            paths.extend(left.into_iter().map(|path| match base {
-                "" => path,
-                _ => format!("{base}/{path}"),
+            paths.extend(left.into_iter().map(|(path, size)| match base {
+                "" => (path, size),
+                _ => (format!("{base}/{path}"), size),
             }));
         }
         paths.sort_unstable();

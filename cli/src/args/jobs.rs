@@ -96,6 +96,18 @@ pub enum CheckpointsCommand {
         #[command(flatten)]
         target: ClusterTarget,
     },
+    /// List what ended and forgotten jobs have left in snapshot storage, and the unused artifacts, with their sizes
+    Leftovers {
+        /// The job's name, its id, or a unique prefix of its id [default: all jobs, and the artifacts]
+        #[arg(value_name = "JOB")]
+        id: Option<String>,
+        /// Delete them, unless they are still needed; a failed job can then no longer be resumed from its checkpoints
+        #[arg(long)]
+        delete: bool,
+        /// Which cluster
+        #[command(flatten)]
+        target: ClusterTarget,
+    },
     /// Resume a job that corrupt checkpoints or a lost transaction block; its results will not be exactly-once
     Restore {
         /// The checkpoint that `holdfast job` names, or 'nothing' to start without state

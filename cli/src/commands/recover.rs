@@ -13,7 +13,7 @@ use holdfast_common::{JobId, layout};
 use holdfast_coordinator::recovery::{Survivor, is_original};
 use holdfast_dataflow::udf::artifacts_in;
 use holdfast_local::exit::Exit;
-use holdfast_rest::client::{RestClient, RestError, StatusCode};
+use holdfast_rest::client::{Idempotency, Method, RestClient, RestError, RestRequest, StatusCode};
 use holdfast_rest::model::{LostCluster, RecoverJobRequest, RecoveredJob, RecoveryOutcome, TakeoverRequest};
 use holdfast_sql::without_stored_definitions;
 use serde_json::json;
@@ -30,6 +30,9 @@ struct RecoveryInputs<'a> {
 
 /// `recover`.
 pub async fn recover(args: &RecoverArgs) -> Result<Exit, CliError> {
+    if args.start_empty {
+        return start_empty(args).await;
+    }
     let inputs = RecoveryInputs::read(args).await?;
     let client = connect::connect(&args.target)?;
     let survivor = inputs.survivor.as_ref();
@@ -44,15 +47,17 @@ pub async fn recover(args: &RecoverArgs) -> Result<Exit, CliError> {
     let mut errors = Vec::new();
     let lost = take_over(&client, args, survivor, &mut errors).await?;
     // Before the jobs, which take secrets from the catalogs.
-    let data = restore(&client, args, survivor, lost.as_ref())
-        .await
-        .unwrap_or_else(|failure| {
-            errors.push(format!(
-                "the catalogs, the key-value store and ZooKeeper's tree are not restored: {}",
-                failure.message
-            ));
-            None
-        });
+    let data = restore(&client, args, survivor, lost.as_ref()).await;
+    // A client would otherwise write to the empty tree before the next try.
+    let ends_wait = data.is_ok() && !args.dry_run;
+    let data = data.unwrap_or_else(|failure| {
+        errors.push(format!(
+            "the catalogs, the key-value store and ZooKeeper's tree are not restored: {}. A cluster that waits for its recovery \
+             serves no keys or znodes until they are, or until `holdfast recover --start-empty`",
+            failure.message
+        ));
+        None
+    });
     errors.extend(data.as_ref().and_then(RestoreReport::error));
     let data_text = match &data {
         Some(data) => data.text(args.dry_run),
@@ -68,6 +73,12 @@ pub async fn recover(args: &RecoverArgs) -> Result<Exit, CliError> {
                 Err(failure) => errors.push(format!("job {id} is not recovered: {}", failure.message)),
             }
         }
+    }
+    if ends_wait && let Err(failure) = end_wait(&client).await {
+        errors.push(format!(
+            "the cluster may still refuse clients; repeat the command: {}",
+            failure.message
+        ));
     }
     let masked = jobs
         .iter()
@@ -113,6 +124,29 @@ pub async fn recover(args: &RecoverArgs) -> Result<Exit, CliError> {
     }
 }
 
+/// Lets a new cluster serve clients. Returns whether it has waited.
+async fn end_wait(client: &RestClient) -> Result<bool, CliError> {
+    let request = RestRequest::new(Method::DELETE, "/v1/recovery/wait", Idempotency::Idempotent);
+    match client.call(&request).await {
+        // Clusters of earlier releases have no such route, and never wait.
+        Err(RestError::Rejected { status, .. }) if status == StatusCode::NOT_FOUND => Ok(false),
+        answer => Ok(answer?["was_waiting"] == true),
+    }
+}
+
+/// `recover --start-empty`.
+async fn start_empty(args: &RecoverArgs) -> Result<Exit, CliError> {
+    let was_waiting = end_wait(&connect::connect(&args.target)?).await?;
+    match args.target.output {
+        OutputFormat::Json => print_json(&json!({ "was_waiting": was_waiting }))?,
+        OutputFormat::Table if was_waiting => {
+            print("the cluster no longer waits for a recovery, and serves clients\n")
+        }
+        OutputFormat::Table => print("the cluster does not wait for a recovery\n"),
+    }
+    Ok(Exit::Ok)
+}
+
 /// Fences the lost cluster in snapshot storage. `None` if the storage does not have it, which leaves only the survivor's data.
 async fn take_over(
     client: &RestClient,
@@ -124,7 +158,7 @@ async fn take_over(
         cluster: args.cluster.or(survivor.map(|survivor| survivor.cluster)),
         dry_run: args.dry_run,
     };
-    let reason = match post(client, "/v1/recovery", &request).await {
+    let reason = match post(client, "/v1/recovery?keep_waiting=true", &request).await {
         Err(RestError::Rejected { status, message }) if status == StatusCode::NOT_FOUND => message,
         lost => return Ok(Some(lost?)),
     };

@@ -65,6 +65,7 @@ options! {
     STORAGE_DIR: String = "high-availability.storageDir", None, Process, "Directory of this coordinator's log, snapshots and identity; otherwise `./holdfast-data/coordinator-ID`, where the process starts. Flink: storage that all share.", Directory;
     BACKUP_INTERVAL: Duration = "high-availability.backup.interval", Some("1 min"), Process, "Interval at which the leader stores a backup of the replicated state in snapshot storage, if the state has changed; 0 turns this off.";
     BACKUP_RETAINED: u32 = "high-availability.backup.num-retained", Some("3"), Process, "Backups that the leader retains in snapshot storage.", Numbers(1, 1000);
+    AWAIT_RECOVERY: bool = "high-availability.await-recovery", Some("true"), Process, "Whether a new cluster refuses keys and ZooKeeper clients until `holdfast recover`, if snapshot storage has running jobs or backups of a cluster with its name.";
     JOBMANAGER_ADDRESS: String = "jobmanager.rpc.address", Some("127.0.0.1"), Process, "Address that a coordinator's RPC binds unless `jobmanager.bind-host` names another. Peers and workers connect to its entry in `high-availability.raft.peers`; if neither this key nor `jobmanager.rpc.port` is set, that entry is bound.";
     JOBMANAGER_PORT: u16 = "jobmanager.rpc.port", Some("6123"), Process, "Port of a coordinator's RPC.";
     JOBMANAGER_BIND_HOST: String = "jobmanager.bind-host", None, Process, "Address that a coordinator's RPC binds if others connect to another: `0.0.0.0` for all of the machine's, as in a container. Flink: all of them by default.";

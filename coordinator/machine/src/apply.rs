@@ -137,6 +137,13 @@ impl State {
                 if_revision,
             } => kv::put(self, index, key, value, *if_revision),
             Command::TakeOver { .. } | Command::RecoverJob { .. } => crate::recovery::dispatch(self, command),
+            Command::CheckForLostCluster { lost } => crate::recovery_wait::decide(self, *lost),
+            Command::EndRecoveryWait => crate::recovery_wait::end(self),
+            Command::SetCleanedUp {
+                job, is_cleaned_up, ..
+            } => crate::ended::set_cleaned_up(self, *job, *is_cleaned_up),
+            Command::SummarizeJob { job, summary } => crate::ended::summarize(self, *job, *summary),
+            Command::DiscardCheckpoints { job } => crate::ended::discard_checkpoints(self, *job),
             Command::Restore(step) => crate::restore::apply(self, index, step),
             Command::ChangeCatalog {
                 if_revision,

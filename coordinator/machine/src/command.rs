@@ -153,6 +153,35 @@ pub enum Command {
         /// As the workers of its attempt see them.
         directories: Vec<holdfast_proto::snapshot::OutputDirectory>,
     },
+    /// The first leader of a new cluster has looked for a lost one in snapshot storage. A later result changes nothing. From
+    /// feature level 5 on, as the next four.
+    CheckForLostCluster {
+        /// The cluster whose recovery this one waits for, if there is one.
+        lost: Option<ClusterId>,
+    },
+    /// The cluster is recovered, or its user starts it empty.
+    EndRecoveryWait,
+    /// Sets [`crate::state::Job::is_cleaned_up`].
+    SetCleanedUp {
+        /// Current leader's epoch.
+        epoch: LeaderEpoch,
+        /// An ended job.
+        job: JobId,
+        /// The new value.
+        is_cleaned_up: bool,
+    },
+    /// Sets [`crate::state::Job::summary`].
+    SummarizeJob {
+        /// An ended job.
+        job: JobId,
+        /// From its plan and its last reports.
+        summary: holdfast_proto::command::EndedJobSummary,
+    },
+    /// A user gives up the retained checkpoints of an ended job.
+    DiscardCheckpoints {
+        /// Which job.
+        job: JobId,
+    },
     /// The attempt has failed (or lost a worker). The job restarts, unless `terminal`.
     AttemptFailed {
         /// Current leader's epoch.

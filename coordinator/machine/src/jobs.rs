@@ -191,6 +191,8 @@ fn submit(state: &mut State, command: &Command) -> ApplyResult {
         damage: None,
         output_kept_through: CheckpointId(0),
         output_directories: Vec::new(),
+        is_cleaned_up: false,
+        summary: None,
         exceptions: VecDeque::new(),
         next_checkpoint: CheckpointId(1),
         checkpoints: std::collections::BTreeMap::new(),

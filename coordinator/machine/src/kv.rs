@@ -17,6 +17,7 @@ pub(crate) fn put(
     value: &Bytes,
     if_revision: Option<u64>,
 ) -> ApplyResult {
+    state.require_no_recovery_wait()?;
     if key.is_empty() || key.len() > KV_KEY_BYTES_MAX {
         let text = format!(
             "a key has 1 to {KV_KEY_BYTES_MAX} bytes, this one has {}",

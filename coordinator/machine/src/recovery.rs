@@ -270,6 +270,8 @@ impl JobRecord {
     pub fn new(state: &State, job: &Job) -> Self {
         let mut job = job.clone();
         job.last_reports.clear();
+        // A cluster that recovers the job stores a record of its own generation.
+        job.is_cleaned_up = false;
         job.checkpoint_stats.history.clear();
         job.exceptions.drain(..job.exceptions.len().saturating_sub(1));
         // What is left of them is swept as orphans.

@@ -23,6 +23,8 @@ pub struct State {
     pub cluster: Option<ClusterIdentity>,
     /// Set once it has taken a lost cluster's place.
     pub takeover: Option<crate::recovery::Takeover>,
+    /// Whether it waits for `holdfast recover`.
+    pub recovery_wait: crate::recovery_wait::RecoveryWait,
     /// The leader according to the log.
     pub leader: Option<LeaderClaim>,
     /// What every process of the cluster understands ([`holdfast_common::features`]).
@@ -178,6 +180,11 @@ pub struct Job {
     pub output_kept_through: CheckpointId,
     /// The local directories that it writes. From feature level 5 on.
     pub output_directories: Vec<holdfast_proto::snapshot::OutputDirectory>,
+    /// It has ended, its last job record is stored, and snapshot storage has only its retained checkpoints. From feature level 5
+    /// on, as the next.
+    pub is_cleaned_up: bool,
+    /// Set soon after its end, so that listing it needs no plan.
+    pub summary: Option<holdfast_proto::command::EndedJobSummary>,
     /// The first checkpoint id that is not reserved.
     pub next_checkpoint: CheckpointId,
     /// Completed checkpoints that are retained or retired but not yet forgotten.

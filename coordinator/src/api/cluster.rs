@@ -11,6 +11,7 @@ use axum::http::{HeaderMap, StatusCode};
 use axum::response::{IntoResponse, Response};
 use holdfast_common::config::options;
 use holdfast_common::{JobId, NodeId};
+use holdfast_machine::state::JobStatus;
 use holdfast_rest::model::{CertificateInfo, ClusterInfo, JobWarning, ProblemInfo};
 use holdfast_runtime::security;
 use holdfast_runtime::security::Endpoint;
@@ -82,9 +83,11 @@ pub(super) async fn current_problems(api: &Api, moment: &ApiSnapshot) -> Vec<Pro
     let mut found = problem_views::problems(moment.cluster_snapshot(), &cluster, &consensus);
     for job in moment.state.jobs.values() {
         // The client of a failed SELECT shows the error, and the cluster is not affected.
-        if let Some(failure) = found
-            .iter()
-            .position(|problem| problem_views::is_failure_of(problem, job))
+        if job.status == JobStatus::Failed
+            && job.summary.is_none()
+            && let Some(failure) = found
+                .iter()
+                .position(|problem| problem_views::is_failure_of(problem, job))
             && api
                 .graph(job)
                 .await
@@ -121,6 +124,8 @@ pub(super) async fn current_problems(api: &Api, moment: &ApiSnapshot) -> Vec<Pro
         moment.now_ms,
     ));
     found.extend(super::backup::problem(api));
+    found.extend(super::recovery::problem(api, &moment.state));
+    found.extend(super::user_code::missing_artifacts(api, &moment.state));
     found.sort_by_key(|problem| problem.severity != "error");
     found
 }

@@ -79,7 +79,7 @@ impl From<StorageError> for ApiError {
     }
 }
 
-fn cluster_of(moment: &ApiSnapshot) -> Result<ClusterId, ApiError> {
+pub(super) fn cluster_of(moment: &ApiSnapshot) -> Result<ClusterId, ApiError> {
     let cluster = moment.state.cluster.as_ref().map(|cluster| cluster.id);
     cluster.ok_or_else(|| ApiError::unavailable("the leader is not ready yet; try again"))
 }

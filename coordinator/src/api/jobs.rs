@@ -64,7 +64,10 @@ pub(crate) async fn jobs_overview(State(api): ApiState) -> Json<JobsOverview> {
     let moment = api.moment();
     let mut jobs = Vec::new();
     for job in moment.state.jobs.values() {
-        let graph = api.graph(job).await;
+        let graph = match job.summary {
+            Some(_) => None,
+            None => api.graph(job).await,
+        };
         jobs.push(job_views::summary(
             moment.cluster_snapshot(),
             job,

@@ -1,5 +1,6 @@
 //! `/kv`: the key-value store.
 
+use super::recovery::require_data_served;
 use super::submit::unexpected;
 use super::{ApiError, ApiState, JsonResult};
 use axum::Json;
@@ -28,6 +29,7 @@ pub(crate) async fn kv_get(
     Path(key): Path<String>,
     Query(_): Query<BTreeMap<String, String>>,
 ) -> JsonResult<Value> {
+    require_data_served(&api).await?;
     let state = api.deps.handle.state();
     let entry = state
         .kv
@@ -57,6 +59,7 @@ pub(crate) async fn kv_put(
         .map(|text| text.parse::<u64>())
         .transpose()
         .map_err(|_| ApiError::bad_request("invalid if_revision; expected a non-negative integer"))?;
+    require_data_served(&api).await?;
     let command = Command::KvPut {
         key: key.clone(),
         value: body,
@@ -70,6 +73,7 @@ pub(crate) async fn kv_put(
 
 /// `DELETE /v1/kv/:key`.
 pub(crate) async fn kv_delete(State(api): ApiState, Path(key): Path<String>) -> Result<Response, ApiError> {
+    require_data_served(&api).await?;
     api.propose(Command::KvDelete { key }).await?;
     Ok(Json(json!({})).into_response())
 }

@@ -22,6 +22,7 @@ mod job_request;
 mod jobs;
 mod kv;
 mod leader_view;
+mod leftovers;
 mod machine_faults;
 mod members;
 mod metrics;
@@ -37,6 +38,7 @@ mod routing;
 mod server;
 mod sql_gateway;
 mod submit;
+mod summaries;
 mod timeline;
 mod user_code;
 pub mod view;
@@ -78,6 +80,8 @@ pub struct ApiDeps {
     /// Why the leader's backups in snapshot storage fail, if they do.
     pub(crate) backup_failures:
         tokio::sync::watch::Receiver<Option<crate::recovery::periodic_backup::BackupFailures>>,
+    /// Why the leader of a new cluster cannot look for a lost one in snapshot storage, if it cannot.
+    pub(crate) lost_cluster_check: tokio::sync::watch::Receiver<Option<String>>,
     /// The rows of queries.
     pub relay: crate::results::ResultRelay,
     /// The feature levels of the workers' builds.

@@ -1,11 +1,12 @@
 //! `holdfast recover` on the leader of the new cluster: the takeover, then one request for each job. Both can be repeated.
 
-use super::{Api, ApiError};
+use super::{Api, ApiError, QueryParams};
 use crate::leader::ports::Snapshots;
 use crate::recovery::backups::StoredBackups;
+use crate::recovery::lost_clusters::{self, LostClusterCandidate};
 use crate::recovery::{rebuild, records, takeover};
 use axum::Json;
-use axum::extract::{Path, State};
+use axum::extract::{Path, Query, State};
 use axum::http::StatusCode;
 use base64::prelude::{BASE64_STANDARD, Engine};
 use bytes::Bytes;
@@ -14,11 +15,19 @@ use holdfast_common::features::JOB_RECORDS;
 use holdfast_common::{ClusterId, JobId, generation, layout, secrets};
 use holdfast_machine::Command;
 use holdfast_machine::recovery::JobRecord;
+use holdfast_machine::recovery_wait::{self, RecoveryWait};
 use holdfast_machine::state::{ClusterIdentity, Job, JobStatus};
-use holdfast_rest::model::{LostCluster, RecoverJobRequest, RecoveredJob, RecoveryOutcome, TakeoverRequest};
+use holdfast_rest::model::{
+    LostCluster, ProblemInfo, RecoverJobRequest, RecoveredJob, RecoveryOutcome, TakeoverRequest,
+};
 use holdfast_storage::StorageError;
 use serde::de::DeserializeOwned;
+use serde_json::{Value, json};
 use std::sync::Arc;
+use std::time::Duration;
+
+/// How long a request to a new cluster waits for the look at snapshot storage, which takes one listing as a rule.
+const CHECK_WAIT: Duration = Duration::from_secs(3);
 
 pub(super) fn parse<T: DeserializeOwned>(body: &[u8]) -> Result<T, ApiError> {
     serde_json::from_slice(body)
@@ -32,9 +41,10 @@ pub(super) fn storage_failed(error: StorageError) -> ApiError {
     )
 }
 
-/// `POST /v1/recovery`.
+/// `POST /v1/recovery[?keep_waiting=true]`. A client that does not ask to end the wait itself has it ended by the takeover.
 pub(super) async fn take_over(
     State(api): State<Arc<Api>>,
+    Query(parameters): QueryParams,
     body: Bytes,
 ) -> Result<Json<LostCluster>, ApiError> {
     let request: TakeoverRequest = parse(&body)?;
@@ -58,8 +68,7 @@ pub(super) async fn take_over(
         None => find_lost(store, own).await?,
     };
     state.may_take_over(cluster)?;
-    if !store
-        .exists(&layout::mark(cluster))
+    if !lost_clusters::is_stored(store, cluster)
         .await
         .map_err(storage_failed)?
     {
@@ -68,6 +77,8 @@ pub(super) async fn take_over(
         )));
     }
     if !request.dry_run && state.takeover.is_none() {
+        // After the takeover, the lost cluster's id is this one's, and the check would not find it.
+        await_check(&api).await?;
         // A leader's first write waits for the check of its Raft log, which reads this cluster's own objects.
         if !store
             .exists(&layout::mark(own.id))
@@ -83,6 +94,13 @@ pub(super) async fn take_over(
             .map_err(storage_failed)?;
         api.propose(Command::TakeOver { cluster, generation }).await?;
         tracing::warn!(%cluster, generation, "this cluster has taken over a lost cluster");
+    }
+    let keeps_waiting = request.dry_run
+        || parameters
+            .get("keep_waiting")
+            .is_some_and(|value| value == "true");
+    if !keeps_waiting && !api.deps.handle.state().serves_clients() {
+        api.propose(Command::EndRecoveryWait).await?;
     }
     let newest = records::newest(store, &layout::records_prefix(cluster))
         .await
@@ -105,30 +123,11 @@ pub(super) async fn take_over(
 
 const SAME_STORAGE: &str = "start this cluster with the lost cluster's execution.checkpointing.dir";
 
-/// A cluster that has job records or backups.
-struct LostClusterCandidate {
-    id: ClusterId,
-    name: String,
-    has_live_job: bool,
-}
-
 /// Another name may be a healthy cluster that shares the storage, so only a namesake is chosen without being asked for.
 async fn find_lost(store: &dyn Snapshots, own: &ClusterIdentity) -> Result<ClusterId, ApiError> {
-    let directories = store
-        .store()
-        .await
-        .map_err(storage_failed)?
-        .directories()
+    let candidates = lost_clusters::find(store, own.id, None)
         .await
         .map_err(storage_failed)?;
-    let others = directories
-        .iter()
-        .filter_map(|name| name.parse().ok())
-        .filter(|id| *id != own.id);
-    let mut candidates = Vec::new();
-    for id in others.collect::<Vec<ClusterId>>() {
-        candidates.extend(candidate(store, id).await.map_err(storage_failed)?);
-    }
     let mut namesakes: Vec<&LostClusterCandidate> =
         candidates.iter().filter(|other| other.name == own.name).collect();
     if namesakes.len() > 1 {
@@ -160,48 +159,79 @@ async fn find_lost(store: &dyn Snapshots, own: &ClusterIdentity) -> Result<Clust
     Err(ApiError::new(StatusCode::CONFLICT, text))
 }
 
-async fn candidate(
-    store: &dyn Snapshots,
-    id: ClusterId,
-) -> Result<Option<LostClusterCandidate>, StorageError> {
-    if !store.exists(&layout::mark(id)).await? {
-        return Ok(None);
+/// `DELETE /v1/recovery/wait`.
+pub(super) async fn end_wait(State(api): State<Arc<Api>>) -> Result<Json<Value>, ApiError> {
+    api.deps.handle.read_index().await?;
+    let state = api.deps.handle.state();
+    if state.cluster.is_none() {
+        return Err(ApiError::unavailable("the leader is not ready yet; try again"));
     }
-    let mut newest: Vec<(JobId, u64)> = records::newest(store, &layout::records_prefix(id))
-        .await?
-        .into_iter()
-        .collect();
-    newest.sort_by_key(|(_, position)| std::cmp::Reverse(*position));
-    let mut found: Option<LostClusterCandidate> = None;
-    for (job, position) in newest {
-        let record = match records::read(store, id, job, position).await {
-            Err(StorageError::NotFound(_) | StorageError::Damaged { .. }) => continue,
-            record => record?,
-        };
-        let has_live_job = !record.job.status.is_terminal();
-        found
-            .get_or_insert(LostClusterCandidate {
-                id,
-                name: record.cluster_name,
-                has_live_job,
-            })
-            .has_live_job = has_live_job;
-        if has_live_job {
-            break;
-        }
+    let was_waiting = !state.serves_clients();
+    if was_waiting {
+        api.propose(Command::EndRecoveryWait).await?;
+        tracing::info!("this cluster no longer waits for a recovery, and serves clients");
     }
-    if found.is_some() {
-        return Ok(found);
+    Ok(Json(json!({ "was_waiting": was_waiting })))
+}
+
+/// Waits a moment for a new cluster's leader to look for a lost cluster.
+async fn await_check(api: &Api) -> Result<(), ApiError> {
+    let mut applied = api.deps.handle.watch_applied();
+    let is_checked = || {
+        let state = api.deps.handle.state();
+        state.cluster.is_some() && !state.needs_lost_cluster_check()
+    };
+    let checked = async { while !is_checked() && applied.changed().await.is_ok() {} };
+    if tokio::time::timeout(CHECK_WAIT, checked).await.is_ok() {
+        return Ok(());
     }
-    let stored = StoredBackups::list(store, id).await?;
-    // With only corrupt backups it has no name, but is offered for `--cluster`.
-    let unnamed = stored.positions().next().map(|_| String::new());
-    let name = stored.cluster_name(store).await?.or(unnamed);
-    Ok(name.map(|name| LostClusterCandidate {
-        id,
-        name,
-        has_live_job: false,
-    }))
+    let reason = api.deps.lost_cluster_check.borrow().clone();
+    Err(ApiError::unavailable(format!(
+        "this cluster is new, and has yet to look for a lost cluster in snapshot storage; {}",
+        reason.as_deref().unwrap_or("try again")
+    )))
+}
+
+/// Refuses a request for keys or znodes while they may be about to be restored.
+pub(super) async fn require_data_served(api: &Api) -> Result<(), ApiError> {
+    if !api.deps.handle.state().serves_clients() || api.deps.handle.state().cluster.is_none() {
+        await_check(api).await?;
+    }
+    Ok(api.deps.handle.state().require_no_recovery_wait()?)
+}
+
+/// The problem of a cluster that serves no keys and znodes yet.
+pub(super) fn problem(api: &Api, state: &holdfast_machine::State) -> Option<ProblemInfo> {
+    let (message, advice) = match state.recovery_wait {
+        RecoveryWait::For(lost) => (
+            format!(
+                "this cluster is new, and snapshot storage has running jobs or backups of cluster {lost} with the same name; it \
+                 refuses keys and ZooKeeper clients until it is recovered"
+            ),
+            recovery_wait::ADVICE,
+        ),
+        _ if state.needs_lost_cluster_check() => (
+            format!(
+                "this cluster is new, and refuses keys and ZooKeeper clients until it has looked for a lost cluster in snapshot \
+                 storage: {}",
+                api.deps.lost_cluster_check.borrow().as_deref()?
+            ),
+            "repair the access to execution.checkpointing.dir, or run `holdfast recover --start-empty` if no cluster is lost",
+        ),
+        _ => return None,
+    };
+    Some(ProblemInfo {
+        kind: "recovery-awaited",
+        // A user who submits jobs may need neither keys nor a recovery.
+        severity: if state.takeover.is_none() && !state.jobs.is_empty() {
+            "warning"
+        } else {
+            "error"
+        },
+        message,
+        advice: advice.to_owned(),
+        ..ProblemInfo::default()
+    })
 }
 
 /// `POST /v1/recovery/:cluster/jobs/:id`.

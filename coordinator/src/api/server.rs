@@ -14,7 +14,7 @@ use axum::extract::{DefaultBodyLimit, Request};
 use axum::http::{Method, Uri};
 use axum::middleware::from_fn_with_state;
 use axum::response::{IntoResponse, Response};
-use axum::routing::{get, post};
+use axum::routing::{delete, get, post};
 use holdfast_common::limits;
 use holdfast_runtime::security::{self, Endpoint};
 use holdfast_runtime::{Listener, NetStream};
@@ -51,6 +51,8 @@ pub async fn serve(listener: TcpListener, deps: ApiDeps) -> std::io::Result<()> 
     connections.spawn(recorder::record(api.clone()));
     connections.spawn(history::keep(api.clone()));
     connections.spawn(user_code::collect_artifacts(api.clone()));
+    connections.spawn(user_code::watch_artifacts(api.clone()));
+    connections.spawn(super::summaries::summarize_ended_jobs(api.clone()));
     connections.spawn(sql_gateway.expire_sessions());
     loop {
         let Ok(permit) = room.clone().acquire_owned().await else {
@@ -116,7 +118,14 @@ async fn connection(stream: NetStream, api: Arc<Api>, router: Router, hosts: Arc
 pub(super) async fn routed(api: &Api, mut router: Router, request: Request) -> Response {
     let of_user_code = api.user_code.deadline(request.method(), request.uri().path());
     let deadline = of_user_code.unwrap_or(limits::REST_MEMBERS_DEADLINE) + limits::REST_LEADER_WAIT;
-    match tokio::time::timeout(deadline, router.call(request)).await {
+    let answer = async {
+        let _artifacts = match of_user_code {
+            Some(_) => Some(api.user_code.hold_artifacts().await),
+            None => None,
+        };
+        router.call(request).await
+    };
+    match tokio::time::timeout(deadline, answer).await {
         Ok(Ok(response)) => response,
         Ok(Err(never)) => match never {},
         Err(_) => ApiError::outcome_unknown("the request timed out").into_response(),
@@ -191,6 +200,8 @@ fn needs_leader() -> Router<Arc<Api>> {
         .route("/jobs/{job}/checkpoints/fsck", get(super::damage::fsck))
         .route("/jobs/{job}/checkpoints/restore", post(super::damage::restore))
         .route("/checkpoints/fsck", get(super::damage::fsck_forgotten))
+        .route("/checkpoints/leftovers", get(super::leftovers::list))
+        .route("/checkpoints/leftovers/{id}", delete(super::leftovers::delete))
         .route("/jobs/{job}/timeline", get(timeline::job_timeline))
         .route("/jobs/{job}/exceptions", get(jobs::exceptions))
         .route("/jobs/{job}/result", get(results::page))
@@ -206,6 +217,7 @@ fn needs_leader() -> Router<Arc<Api>> {
         )
         .route("/members/{id}/replace", post(members::replace_member))
         .route("/recovery", post(super::recovery::take_over))
+        .route("/recovery/wait", delete(super::recovery::end_wait))
         .route(
             "/recovery/{cluster}/jobs/{job}",
             post(super::recovery::recover_job),

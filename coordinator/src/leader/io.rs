@@ -7,7 +7,7 @@ use super::input::{EVERYTHING, Effect, LeaderInput, StoredCheckpoint};
 use super::log::{ReplicatedLog, propose_until_answered};
 use super::ports::{Dialer, Snapshots, TopologyPlanner};
 use super::topology::{JobTopology, PlannedTopology};
-use crate::recovery::{records, takeover};
+use crate::recovery::{markers, records, takeover};
 use holdfast_common::clock::SharedClock;
 use holdfast_common::inject::{self, bugs, points};
 use holdfast_common::limits::STORAGE_DEADLINE;
@@ -29,16 +29,12 @@ use tokio::sync::Semaphore;
 const MANIFESTS_BYTES_MAX: usize = 64 << 20;
 /// What even an empty manifest counts for.
 const MANIFEST_OVERHEAD_BYTES: usize = 4 << 10;
-/// Checkpoints by which a storage without a mark is recognised.
-const KNOWN_MAX: usize = 16;
-/// The delay before marking the storage is retried.
-const MARK_RETRY: Duration = Duration::from_secs(1);
 /// A process that was killed closes its sockets one after another, so one successful dial proves little: waits before
 /// each dial, in milliseconds.
 const REDIAL_AFTER_MS: [u64; 8] = [0, 5, 10, 20, 40, 80, 160, 320];
 
-/// The number of ended jobs that are cleaned up concurrently. A new leader cleans up after all ended jobs, just when the
-/// running ones need their manifests.
+/// The number of ended jobs that are cleaned up concurrently. Below feature level 5 a new leader cleans up after all ended jobs,
+/// just when the running ones need their manifests.
 const CLEANUPS_MAX: usize = 4;
 
 /// Manifests by job and checkpoint.
@@ -208,7 +204,7 @@ impl LeaderIo {
         })
     }
 
-    /// Deletes old job records, now and then.
+    /// Deletes old job records and restores missing ones, now and then.
     pub async fn collect_records(self) -> Option<LeaderInput> {
         records::collect_periodically(
             &StorageWithTimeout(Arc::clone(&self.snapshots)),
@@ -269,27 +265,10 @@ impl LeaderIo {
         })
     }
 
-    /// Manifests that should be in snapshot storage.
-    fn kept_manifests(&self) -> Vec<String> {
-        let state = self.log.state();
-        let checkpoints = state.jobs.values().flat_map(|job| job.checkpoints.values());
-        let kept = checkpoints.filter(|c| !c.retired && !c.damaged);
-        kept.map(|c| c.manifest_path.clone()).take(KNOWN_MAX).collect()
-    }
-
-    /// Marks snapshot storage as this cluster's as soon as it is available. It is not used before.
+    /// Keeps snapshot storage marked as this cluster's. It is not used without the marker.
     pub async fn mark_storage(self) -> Option<LeaderInput> {
-        let mut said = String::new();
-        // Read each time, because a user whose old storage is lost for good cancels its jobs and starts over.
-        while let Err(error) = deadline(self.snapshots.mark(self.cluster, self.kept_manifests())).await {
-            let reason = error.to_string();
-            if said != reason {
-                tracing::error!(reason, "snapshot storage is not usable; checkpoints will fail");
-                said = reason;
-            }
-            tokio::time::sleep(MARK_RETRY).await;
-        }
-        None
+        let store = StorageWithTimeout(Arc::clone(&self.snapshots));
+        match markers::keep(&store, self.log.as_ref(), self.cluster).await {}
     }
 
     /// Deletes objects.
@@ -489,6 +468,10 @@ impl Snapshots for StorageWithTimeout {
 
     async fn mark(&self, cluster: ClusterId, known: Vec<String>) -> Result<(), StorageError> {
         deadline(self.0.mark(cluster, known)).await
+    }
+
+    async fn store(&self) -> Result<holdfast_storage::SnapshotStore, StorageError> {
+        deadline(self.0.store()).await
     }
 }
 

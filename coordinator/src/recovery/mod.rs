@@ -5,6 +5,8 @@
 //! and then checks for the marker. So either the new cluster sees the write, or the old one does not act on it.
 
 pub(crate) mod backups;
+pub(crate) mod lost_clusters;
+pub(crate) mod markers;
 pub(crate) mod periodic_backup;
 pub(crate) mod rebuild;
 pub(crate) mod records;

@@ -59,6 +59,7 @@ pub(crate) async fn run(
     let poll = interval.min(POLL_MAX);
     let mut pause = poll;
     let mut stored = None;
+    let mut stored_parts = (0, 0);
     let mut took_before = Duration::ZERO;
     loop {
         tokio::time::sleep(std::mem::replace(&mut pause, poll)).await;
@@ -75,7 +76,16 @@ pub(crate) async fn run(
         }
         let started = Instant::now();
         let state = State::clone(&log.state());
-        let outcome = store_if_changed(store, state, stored, retained).await;
+        if stored_parts > (0, 0)
+            && stored.is_some()
+            && newest_parts(store, &state)
+                .await
+                .is_ok_and(|parts| parts < stored_parts)
+        {
+            tracing::warn!("the newest backup in snapshot storage was deleted; storing another");
+            stored = None;
+        }
+        let outcome = store_if_changed(store, state.clone(), stored, retained).await;
         let before = failures.borrow().as_ref().map_or(0, |before| before.count);
         failures.send_replace(outcome.as_ref().err().map(|error| BackupFailures {
             count: before.saturating_add(1),
@@ -86,6 +96,7 @@ pub(crate) async fn run(
             Ok(key) => {
                 stored = Some(key);
                 let took = started.elapsed();
+                stored_parts = newest_parts(store, &state).await.unwrap_or_default();
                 pause = pause_after(interval, [std::mem::replace(&mut took_before, took), took]);
             }
             Err(error) => {
@@ -93,6 +104,18 @@ pub(crate) async fn run(
             }
         }
     }
+}
+
+/// The position of the newest complete backup, and how many of its parts are there. Either goes down when that backup expires.
+async fn newest_parts(store: &dyn Snapshots, state: &State) -> Result<(u64, usize), StorageError> {
+    let cluster = state
+        .cluster
+        .as_ref()
+        .map(|cluster| cluster.id)
+        .unwrap_or_default();
+    let backups = StoredBackups::list(store, cluster).await?;
+    let newest = backups.positions().next_back().unwrap_or_default();
+    Ok((newest, backups.parts(newest).len()))
 }
 
 /// The shorter of the last two backups counts, so that one stall of the store does not suspend backups.

@@ -1,5 +1,5 @@
 //! Job records in snapshot storage. Each is written once under its log position, readers take the newest, and older ones are
-//! deleted.
+//! deleted. A job whose record has expired gets a new one.
 
 use super::takeover;
 use crate::leader::log::ReplicatedLog;
@@ -9,12 +9,16 @@ use holdfast_common::inject::{self, points};
 use holdfast_common::{ClusterId, JobId, generation, layout};
 use holdfast_machine::State;
 use holdfast_machine::recovery::JobRecord;
+use holdfast_machine::state::Job;
 use holdfast_storage::{StorageError, retry_if_damaged};
 use std::collections::BTreeMap;
 use std::time::Duration;
 
 /// Before a leader's first collection, and between two. Each costs one listing.
 const COLLECT_AFTER: (Duration, Duration) = (Duration::from_secs(5), Duration::from_secs(60));
+
+/// Missing records that are written at the same time.
+const RESTORES_AT_ONCE: usize = 16;
 
 /// Stores a record.
 ///
@@ -75,23 +79,30 @@ pub(crate) async fn collect_periodically(store: &dyn Snapshots, log: &dyn Replic
     tokio::time::sleep(COLLECT_AFTER.0).await;
     loop {
         if let Err(error) = collect(store, cluster, &log.state()).await {
-            tracing::debug!(%error, "failed to delete old job records");
+            tracing::debug!(%error, "failed to delete old job records, or to restore missing ones");
         }
         tokio::time::sleep(COLLECT_AFTER.1).await;
     }
 }
 
-/// Deletes records that have a newer one, and those of jobs that the cluster has forgotten.
+/// Deletes records that have a newer one, and those of jobs that the cluster has forgotten. Restores missing ones.
 pub(crate) async fn collect(
     store: &dyn Snapshots,
     cluster: ClusterId,
     state: &State,
 ) -> Result<(), StorageError> {
-    if state.feature_level < JOB_RECORDS {
+    // The leader from before a takeover works under the former id until it is deposed.
+    if state.feature_level < JOB_RECORDS
+        || state
+            .takeover
+            .is_some_and(|takeover| takeover.founded_as == cluster)
+    {
         return Ok(());
     }
     let listed = store.list(&layout::records_prefix(cluster)).await?;
     let newest = newest_of(&listed);
+    // A store that refuses deletions must not keep the records from coming back, nor the other way round.
+    let restored = restore_missing(store, cluster, state, &newest).await;
     // A job with records of earlier generations only still waits for its script. One beyond `state` is newer than that.
     let own = generation::number(state.generation(), 0)..=state.position();
     let is_forgotten = |job: &JobId, position: &u64| own.contains(position) && !state.jobs.contains_key(job);
@@ -112,6 +123,33 @@ pub(crate) async fn collect(
     {
         takeover::require_none(store, cluster, state.generation()).await?;
         store.delete(paths).await?;
+    }
+    restored
+}
+
+/// Writes a record of each job that has none, first of the jobs that have not ended.
+async fn restore_missing(
+    store: &dyn Snapshots,
+    cluster: ClusterId,
+    state: &State,
+    stored: &BTreeMap<JobId, u64>,
+) -> Result<(), StorageError> {
+    let mut missing: Vec<&Job> = state.jobs.values().map(|job| &**job).collect();
+    missing.retain(|job| !stored.contains_key(&job.id));
+    missing.sort_by_key(|job| job.status.is_terminal());
+    for jobs in missing.chunks(RESTORES_AT_ONCE) {
+        let records: Vec<JobRecord> = jobs.iter().map(|job| JobRecord::new(state, job)).collect();
+        let writes: Vec<_> = records
+            .iter()
+            .map(|record| write(store, cluster, record))
+            .collect();
+        futures::future::try_join_all(writes).await?;
+    }
+    if !missing.is_empty() {
+        tracing::info!(
+            jobs = missing.len(),
+            "wrote the job records that snapshot storage did not have"
+        );
     }
     Ok(())
 }

@@ -4,6 +4,7 @@ use crate::leader::log::ReplicatedLog;
 use crate::leader::ports::Snapshots;
 use bytes::Bytes;
 use holdfast_common::{ClusterId, layout};
+use holdfast_machine::State;
 use holdfast_storage::StorageError;
 use std::time::Duration;
 
@@ -55,6 +56,34 @@ pub(crate) async fn noticed(store: &dyn Snapshots, log: &dyn ReplicatedLog) -> S
     }
 }
 
+fn marker_text(successor: ClusterId) -> Bytes {
+    Bytes::from(format!(
+        "Cluster {successor} has taken this cluster's place. Keep this file: it stops the old one.\n"
+    ))
+}
+
+/// Writes the markers of this cluster's takeover and the earlier ones again, if they have expired. Without them a lost cluster
+/// could come back, and the next recovery would repeat a generation.
+pub(crate) async fn restore(
+    store: &dyn Snapshots,
+    cluster: ClusterId,
+    state: &State,
+) -> Result<(), StorageError> {
+    // The leader from before the takeover works under the former id until it is deposed.
+    let Some(takeover) = state.takeover.filter(|takeover| takeover.founded_as != cluster) else {
+        return Ok(());
+    };
+    let listed = store.list(&layout::takeovers_prefix(cluster)).await?;
+    for generation in 1..=takeover.generation {
+        let marker = layout::takeover(cluster, generation);
+        if !listed.contains(&marker) {
+            store.put_new(&marker, marker_text(takeover.founded_as)).await?;
+            tracing::warn!(marker, "restored a takeover marker in snapshot storage");
+        }
+    }
+    Ok(())
+}
+
 /// Takes `cluster` over for the one that was founded as `successor`, and returns its generation. It can be repeated.
 ///
 /// # Errors
@@ -64,9 +93,7 @@ pub(crate) async fn claim(
     cluster: ClusterId,
     successor: ClusterId,
 ) -> Result<u32, StorageError> {
-    let text = Bytes::from(format!(
-        "Cluster {successor} has taken this cluster's place. Keep this file: it stops the old one.\n"
-    ));
+    let text = marker_text(successor);
     let listed = store.list(&layout::takeovers_prefix(cluster)).await?;
     let generations = listed
         .iter()

@@ -10,7 +10,7 @@ pub struct Proposal {
     pub epoch: u64,
     #[prost(
         oneof = "proposal::Command",
-        tags = "10, 11, 12, 13, 14, 15, 16, 17, 18, 19, 20, 21, 22, 23, 24, 25, 26, 27, 28, 29, 30, 40, 60, 61, 70, 71, 72, 80, 81, 90, 91, 100, 110, 111, 120, 135, 140"
+        tags = "10, 11, 12, 13, 14, 15, 16, 17, 18, 19, 20, 21, 22, 23, 24, 25, 26, 27, 28, 29, 30, 40, 60, 61, 70, 71, 72, 80, 81, 90, 91, 100, 110, 111, 120, 135, 140, 180, 181, 182, 183, 184"
     )]
     pub command: ::core::option::Option<proposal::Command>,
 }
@@ -97,6 +97,16 @@ pub mod proposal {
         TransactionLost(super::TransactionLost),
         #[prost(message, tag = "140")]
         RecordDirectories(super::RecordDirectories),
+        #[prost(message, tag = "180")]
+        CheckForLostCluster(super::LostClusterCheck),
+        #[prost(bool, tag = "181")]
+        EndRecoveryWait(bool),
+        #[prost(message, tag = "182")]
+        SetCleanedUp(super::SetCleanedUp),
+        #[prost(message, tag = "183")]
+        SummarizeJob(super::SummarizeJob),
+        #[prost(bytes, tag = "184")]
+        DiscardCheckpointsOfJob(::prost::bytes::Bytes),
     }
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
@@ -431,6 +441,40 @@ pub struct AttemptRunning {
     pub job: ::prost::bytes::Bytes,
     #[prost(uint64, tag = "2")]
     pub attempt: u64,
+}
+/// Whether a new cluster waits for `holdfast recover`. From feature level 5 on.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct LostClusterCheck {
+    /// Empty if it does not wait.
+    #[prost(bytes = "bytes", tag = "1")]
+    pub lost_cluster_id: ::prost::bytes::Bytes,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct SetCleanedUp {
+    #[prost(bytes = "bytes", tag = "1")]
+    pub job: ::prost::bytes::Bytes,
+    #[prost(bool, tag = "2")]
+    pub is_cleaned_up: bool,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct SummarizeJob {
+    #[prost(bytes = "bytes", tag = "1")]
+    pub job: ::prost::bytes::Bytes,
+    #[prost(message, optional, tag = "2")]
+    pub summary: ::core::option::Option<EndedJobSummary>,
+}
+/// What a list of jobs needs from the plan of an ended job.
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct EndedJobSummary {
+    #[prost(uint32, tag = "1")]
+    pub finished_tasks: u32,
+    #[prost(uint32, tag = "2")]
+    pub canceled_tasks: u32,
+    #[prost(uint32, tag = "3")]
+    pub failed_tasks: u32,
+    /// The job is a SELECT.
+    #[prost(bool, tag = "4")]
+    pub is_query: bool,
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct RecordDirectories {
@@ -1023,6 +1067,9 @@ pub struct Header {
     /// Of a cluster that has taken another over: its own first id, and its generation. From feature level 3 on.
     #[prost(message, optional, tag = "80")]
     pub founded_as: ::core::option::Option<TakeOver>,
+    /// Absent until a leader has looked for a lost cluster. From feature level 5 on.
+    #[prost(message, optional, tag = "180")]
+    pub recovery_wait: ::core::option::Option<LostClusterCheck>,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct ClusterRecord {
@@ -1177,6 +1224,10 @@ pub struct Job {
     pub output_directories: ::prost::alloc::vec::Vec<
         super::super::snapshot::v1::OutputDirectory,
     >,
+    #[prost(bool, tag = "180")]
+    pub is_cleaned_up: bool,
+    #[prost(message, optional, tag = "181")]
+    pub summary: ::core::option::Option<EndedJobSummary>,
 }
 /// Why a job waits for workers with more memory.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]

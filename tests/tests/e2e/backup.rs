@@ -164,6 +164,7 @@ fn a_backup_file_brings_everything_back_through_a_follower() {
                 .expect_code(2)?
                 .expect_text("checksum mismatch")?;
         }
+        cluster.cli(&["recover", "--start-empty"])?.expect_code(0)?;
         let gateway = GatewayProcess::start(cluster)?;
         let mut early = ZooKeeperClient::connect(&gateway.address)?;
         early.create("/own", b"", CreateMode::Persistent)?;
@@ -369,6 +370,8 @@ fn zookeeper_starts_from_an_export_and_its_files_are_imported() {
         peer.kill(0);
 
         lose_disks(cluster)?;
+        // A slow run has stored a backup.
+        cluster.cli(&["recover", "--start-empty"])?.expect_code(0)?;
         let import = ["zookeeper", "import", "--from-snapshot", data_dir];
         cluster
             .cli(&import)?

@@ -188,8 +188,19 @@ fn a_masked_script_is_asked_for() {
             );
         }
 
-        // A job of its own would keep its checkpoints where the cluster no longer looks.
+        // A job of its own would keep its checkpoints where the cluster no longer looks. It does not end the wait.
         let own = cluster.submit(&numbers(cluster, "own", 1_000).sql())?;
+        for method in [Method::GET, Method::PUT] {
+            ensure!(
+                cluster
+                    .rest()
+                    .call(&Call::new(method, "/v1/kv/key"), SOON)?
+                    .status
+                    == 409
+            );
+        }
+        let problems = cluster.rest().get("/problems", SOON)?.to_string();
+        ensure!(problems.contains("recovery-awaited"), "{problems}");
         cluster
             .cli(&["recover"])?
             .expect_code(1)?
@@ -199,6 +210,7 @@ fn a_masked_script_is_asked_for() {
 
         let jobs = recover(cluster, &[], 1)?;
         listed(&jobs, &plain_id, "RESUMES")?;
+        ensure!(cluster.rest().call(&Call::get("/v1/kv/key"), SOON)?.status == 404);
         let masked = listed(&jobs, &id, "NEEDS_SCRIPT")?["masked_scripts"][0]
             .as_str()
             .context("no script")?;

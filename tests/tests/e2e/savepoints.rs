@@ -180,6 +180,41 @@ fn a_retained_checkpoint_restores_by_its_external_path() {
             .unwrap();
         let second = start(cluster, &spec.clone().set(PATH, url))?;
         ensure!(cluster.checkpoints_json(&second)?["latest"]["restored"]["external_path"] == url);
-        drain_and_check(cluster, &second, &spec).map(drop)
+
+        // The cluster has forgotten a job, and a user keeps notes beside its checkpoint.
+        let manifest = Path::new(url.trim_start_matches("file://"));
+        let jobs = manifest
+            .ancestors()
+            .find(|path| path.ends_with("jobs"))
+            .context("no jobs")?;
+        let forgotten = jobs.join("f".repeat(32));
+        std::fs::create_dir_all(forgotten.join("chk/0000000001/a1"))?;
+        std::fs::write(forgotten.join("chk/0000000001/a1/manifest"), "seven b")?;
+        std::fs::write(forgotten.join("notes"), "")?;
+        let leftovers = |flags: &[&str]| {
+            let said = cluster.cli(&[&["checkpoints", "leftovers", "-o", "json"][..], flags].concat())?;
+            anyhow::Ok(serde_json::from_str::<Value>(&said.expect_code(0)?.stdout)?["leftovers"].take())
+        };
+        for flags in [&[][..], &["--delete"]] {
+            let listed = leftovers(flags)?;
+            let reason = format!("job {} has started from its checkpoint", second.0);
+            ensure!(
+                listed[0]["id"] == first.0.as_str() && listed[0]["kept_because"] == reason,
+                "{listed}"
+            );
+            ensure!(
+                listed[1]["state"] == "FORGOTTEN" && listed[1]["bytes"] == 7 && listed[2].is_null(),
+                "{listed}"
+            );
+        }
+        ensure!(manifest.exists() && forgotten.join("notes").exists() && !forgotten.join("chk").exists());
+        cluster
+            .cli(&["checkpoints", "leftovers", &second.0, "--delete"])?
+            .expect_code(1)?;
+
+        drain_and_check(cluster, &second, &spec)?;
+        leftovers(&["--delete"])?;
+        ensure!(!manifest.exists() && leftovers(&[])? == json!([]));
+        Ok(())
     });
 }

@@ -66,6 +66,11 @@ impl Agent {
         stop_timeout: Duration,
     ) -> Result<(), WorkerError> {
         let mut shutdown = std::pin::pin!(shutdown.fuse());
+        let directories = self.services.directories.clone();
+        self.spawn(async move {
+            directories.keep_markers().await;
+            Ok(None)
+        });
         while self.exit.is_none() {
             let due = self.core.next_tick();
             let input = tokio::select! {

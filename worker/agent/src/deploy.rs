@@ -117,7 +117,9 @@ async fn deploy_tasks(work: &DeployWork, job: JobId, attempt: AttemptId) -> Resu
         move || directories::claim(job, &command, &graph, &vertices, registry.as_ref())
     };
     let found = holdfast_runtime::blocking(claim).await??;
-    services.directories.insert(job, attempt, found);
+    services
+        .directories
+        .insert(job, attempt, found, command.feature_level);
     // The runners start while the state is restored.
     let code = JobCode {
         job,

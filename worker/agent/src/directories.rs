@@ -11,8 +11,44 @@ use holdfast_proto::snapshot::OutputDirectory;
 use holdfast_storage::output_directory::{JobDirectory, OutputDirectoryError};
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::time::Duration;
 
-type DirectoriesByAttempt = BTreeMap<(JobId, AttemptId), Vec<OutputDirectory>>;
+/// A marker is restored if two looks in a row miss it. The last commit of a job removes it just before the attempt ends.
+const MARKER_LOOK_INTERVAL: Duration = Duration::from_secs(30);
+
+type DirectoriesByAttempt = BTreeMap<(JobId, AttemptId), ClaimedDirectories>;
+
+/// The directories of one attempt.
+#[derive(Debug, Clone)]
+struct ClaimedDirectories {
+    found: Vec<OutputDirectory>,
+    /// They have had markers. Below feature level 5 a job has none.
+    are_marked: bool,
+    /// The last look has missed a marker.
+    was_missing: bool,
+}
+
+impl ClaimedDirectories {
+    /// Restores the markers that the look before has missed too. It blocks.
+    fn look(&mut self, job: JobId) {
+        let was_missing = std::mem::take(&mut self.was_missing);
+        for known in &self.found {
+            let directory = JobDirectory {
+                job,
+                path: known.path.clone().into(),
+            };
+            if directory.has_marker() {
+                self.are_marked = true;
+            } else if self.are_marked && directory.path.is_dir() {
+                self.was_missing = true;
+                // It refuses another file system than that of the deployment, such as an empty mount point.
+                if was_missing && let Err(error) = directory.mark(&self.found) {
+                    tracing::debug!(%job, %error, "the marker of an output directory is not restored");
+                }
+            }
+        }
+    }
+}
 
 /// What the deployments have found.
 #[derive(Debug, Clone, Default)]
@@ -23,10 +59,38 @@ impl AttemptDirectories {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    pub(crate) fn insert(&self, job: JobId, attempt: AttemptId, found: Vec<OutputDirectory>) {
+    pub(crate) fn insert(
+        &self,
+        job: JobId,
+        attempt: AttemptId,
+        found: Vec<OutputDirectory>,
+        feature_level: u32,
+    ) {
         self.remove_through(job, attempt);
         if !found.is_empty() {
-            self.all().insert((job, attempt), found);
+            let claimed = ClaimedDirectories {
+                found,
+                are_marked: feature_level >= CONNECTOR_IDENTITY,
+                was_missing: false,
+            };
+            self.all().insert((job, attempt), claimed);
+        }
+    }
+
+    /// Restores deleted markers, for as long as it is polled. Commits do so too, but an idle job has none.
+    pub(crate) async fn keep_markers(&self) {
+        loop {
+            tokio::time::sleep(MARKER_LOOK_INTERVAL).await;
+            let attempts = self.all().clone();
+            for (key, mut claimed) in attempts {
+                let looked = holdfast_runtime::blocking(move || {
+                    claimed.look(key.0);
+                    claimed
+                });
+                if let Ok(looked) = looked.await {
+                    self.all().entry(key).and_modify(|claimed| *claimed = looked);
+                }
+            }
         }
     }
 
@@ -44,7 +108,7 @@ impl AttemptDirectories {
         for report in reports {
             let job = JobId::from_bytes(&report.job_id).ok();
             let found = job.and_then(|job| all.get(&(job, AttemptId(report.attempt))));
-            report.output_directories = found.cloned().unwrap_or_default();
+            report.output_directories = found.map(|claimed| claimed.found.clone()).unwrap_or_default();
         }
     }
 }
@@ -79,4 +143,36 @@ pub(crate) fn claim(
         false => directory.identify(&[]),
     };
     directories.map(claim).collect()
+}
+
+#[cfg(test)]
+mod tests {
+    #![allow(clippy::unwrap_used)]
+    use super::*;
+
+    #[test]
+    fn a_marker_comes_back_at_the_second_look_and_only_on_its_file_system() {
+        for (are_marked, is_mounted, comes_back) in
+            [(true, true, true), (true, false, false), (false, true, false)]
+        {
+            let root = tempfile::tempdir().unwrap();
+            let directory = JobDirectory {
+                job: JobId(7),
+                path: root.path().to_owned(),
+            };
+            let mut found = directory.identify(&[]).unwrap();
+            if !is_mounted {
+                found.mount = "nfs4 at '/data'".to_owned();
+            }
+            let mut claimed = ClaimedDirectories {
+                found: vec![found],
+                are_marked,
+                was_missing: false,
+            };
+            claimed.look(directory.job);
+            assert!(!directory.has_marker());
+            claimed.look(directory.job);
+            assert_eq!(directory.has_marker(), comes_back);
+        }
+    }
 }

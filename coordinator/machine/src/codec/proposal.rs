@@ -59,6 +59,10 @@ impl Command {
             | Self::RequestOperation { .. }
             | Self::SetParallelismBounds { .. }
             | Self::TakeOver { .. }
+            | Self::CheckForLostCluster { .. }
+            | Self::EndRecoveryWait
+            | Self::SummarizeJob { .. }
+            | Self::DiscardCheckpoints { .. }
             | Self::RecoverJob { .. }
             | Self::Restore(_)
             | Self::KvPut { .. }
@@ -73,6 +77,7 @@ impl Command {
             | Self::StartAttempt { epoch, .. }
             | Self::AttemptRunning { epoch, .. }
             | Self::RecordDirectories { epoch, .. }
+            | Self::SetCleanedUp { epoch, .. }
             | Self::AttemptFailed { epoch, .. }
             | Self::ReserveCheckpoints { epoch, .. }
             | Self::CompleteCheckpoint { epoch, .. }
@@ -148,6 +153,23 @@ fn ids(checkpoints: &[CheckpointId]) -> Vec<u64> {
 
 fn command_to(command: &Command) -> (LeaderEpoch, Wire) {
     let wire = match command {
+        Command::CheckForLostCluster { lost } => {
+            Wire::CheckForLostCluster(super::state::lost_cluster_to(*lost))
+        }
+        Command::EndRecoveryWait => Wire::EndRecoveryWait(true),
+        Command::SetCleanedUp {
+            job: id,
+            is_cleaned_up,
+            ..
+        } => Wire::SetCleanedUp(pb::SetCleanedUp {
+            job: job(*id),
+            is_cleaned_up: *is_cleaned_up,
+        }),
+        Command::SummarizeJob { job: id, summary } => Wire::SummarizeJob(pb::SummarizeJob {
+            job: job(*id),
+            summary: Some(*summary),
+        }),
+        Command::DiscardCheckpoints { job: id } => Wire::DiscardCheckpointsOfJob(job(*id)),
         Command::TakeOver { cluster, generation } => Wire::TakeOver(pb::TakeOver {
             cluster_id: wide_bytes(cluster.0),
             generation: *generation,
@@ -451,6 +473,20 @@ fn job_from(bytes: &[u8]) -> Result<JobId> {
 
 fn command_from(epoch: LeaderEpoch, wire: Wire) -> Result<Command> {
     Ok(match wire {
+        Wire::CheckForLostCluster(c) => Command::CheckForLostCluster {
+            lost: super::state::lost_cluster_from(&c)?,
+        },
+        Wire::EndRecoveryWait(_) => Command::EndRecoveryWait,
+        Wire::SetCleanedUp(c) => Command::SetCleanedUp {
+            epoch,
+            job: job_from(&c.job)?,
+            is_cleaned_up: c.is_cleaned_up,
+        },
+        Wire::SummarizeJob(c) => Command::SummarizeJob {
+            job: job_from(&c.job)?,
+            summary: c.summary.unwrap_or_default(),
+        },
+        Wire::DiscardCheckpointsOfJob(id) => Command::DiscardCheckpoints { job: job_from(&id)? },
         Wire::TakeOver(c) => Command::TakeOver {
             cluster: ClusterId(wide("cluster id", &c.cluster_id)?),
             generation: c.generation,

@@ -8,10 +8,11 @@
 //! the digest that earlier releases compute.
 
 use super::state::{
-    cluster_from, cluster_to, job_from, job_to, leader_from, leader_to, session_from, session_to,
-    worker_from, worker_to,
+    cluster_from, cluster_to, job_from, job_to, leader_from, leader_to, lost_cluster_from, lost_cluster_to,
+    session_from, session_to, worker_from, worker_to,
 };
 use super::{CodecError, Result, blocklist, catalog, malformed, timeline, unknown, wide, wide_bytes};
+use crate::recovery_wait::RecoveryWait;
 use crate::state::{KvEntry, State};
 use holdfast_common::JobId;
 use holdfast_common::inject::{self, bugs};
@@ -236,6 +237,11 @@ impl State {
             feature_level: self.feature_level,
             feature_level_since: self.feature_level_since,
             feature_levels_skipped: self.feature_levels_skipped,
+            recovery_wait: match self.recovery_wait {
+                RecoveryWait::Unchecked => None,
+                RecoveryWait::For(lost) => Some(lost_cluster_to(Some(lost))),
+                RecoveryWait::Over => Some(lost_cluster_to(None)),
+            },
             founded_as: self.takeover.map(|takeover| pb::TakeOver {
                 cluster_id: wide_bytes(takeover.founded_as.0),
                 generation: takeover.generation,
@@ -368,6 +374,10 @@ fn header_from(header: pb::Header) -> Result<State> {
         feature_level: header.feature_level,
         feature_level_since: header.feature_level_since,
         feature_levels_skipped: header.feature_levels_skipped,
+        recovery_wait: match &header.recovery_wait {
+            None => RecoveryWait::Unchecked,
+            Some(wait) => lost_cluster_from(wait)?.map_or(RecoveryWait::Over, RecoveryWait::For),
+        },
         takeover: header.founded_as.map(takeover_from).transpose()?,
         ..State::default()
     })

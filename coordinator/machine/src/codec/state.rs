@@ -284,6 +284,8 @@ pub(super) fn job_to(job: &Job) -> pb::Job {
         damage: job.damage.as_ref().map(damage_to),
         output_kept_through: job.output_kept_through.0,
         output_directories: job.output_directories.clone(),
+        is_cleaned_up: job.is_cleaned_up,
+        summary: job.summary,
         exceptions: job.exceptions.iter().map(failure_to).collect(),
         next_checkpoint: job.next_checkpoint.0,
         checkpoints: job.checkpoints.values().map(checkpoint_to).collect(),
@@ -339,6 +341,8 @@ pub(super) fn job_from(wire: pb::Job) -> Result<Job> {
         damage: wire.damage.map(damage_from),
         output_kept_through: CheckpointId(wire.output_kept_through),
         output_directories: wire.output_directories,
+        is_cleaned_up: wire.is_cleaned_up,
+        summary: wire.summary,
         exceptions: wire.exceptions.into_iter().map(failure_from).collect(),
         next_checkpoint: CheckpointId(wire.next_checkpoint),
         checkpoints,
@@ -357,6 +361,19 @@ pub(super) fn job_from(wire: pb::Job) -> Result<Job> {
             .bounds
             .map(|pb::ParallelismBounds { lower, upper, set_ms }| ParallelismBounds { lower, upper, set_ms }),
     })
+}
+
+pub(super) fn lost_cluster_to(lost: Option<ClusterId>) -> pb::LostClusterCheck {
+    pb::LostClusterCheck {
+        lost_cluster_id: lost.map(|id| wide_bytes(id.0)).unwrap_or_default(),
+    }
+}
+
+pub(super) fn lost_cluster_from(wire: &pb::LostClusterCheck) -> Result<Option<ClusterId>> {
+    match wire.lost_cluster_id.is_empty() {
+        true => Ok(None),
+        false => Ok(Some(ClusterId(wide("cluster id", &wire.lost_cluster_id)?))),
+    }
 }
 
 pub(super) fn session_to(id: u64, session: &ClientSession) -> pb::SessionRecord {

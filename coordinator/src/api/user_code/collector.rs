@@ -4,7 +4,7 @@
 //! retired copy is deleted after the same time again. A submission relies only on an artifact that is not retired, so it has that
 //! long to reach the log, and no lock is needed. A deposed leader can only retire an artifact, or delete a copy that was due.
 
-use crate::api::Api;
+use crate::api::{Api, ApiError};
 use crate::leader::ports::Snapshots;
 use crate::recovery::backups::StoredBackups;
 use crate::recovery::{records, takeover};
@@ -54,6 +54,33 @@ impl ArtifactUsers {
         }
     }
 
+    /// Those of the `listed` objects that none of them keeps.
+    fn unused<'a>(&self, listed: &'a [String]) -> Vec<&'a String> {
+        let objects: Vec<(&String, &str, ArtifactObject)> = listed
+            .iter()
+            .filter_map(|path| layout::parse_artifact(path).map(|(sha256, object)| (path, sha256, object)))
+            .collect();
+        let is_of_backup = |object: ArtifactObject| match object {
+            ArtifactObject::OfBackup(position) => self.backups.contains(&position),
+            _ => false,
+        };
+        let backed_up: BTreeSet<&str> = objects
+            .iter()
+            .filter(|(.., object)| is_of_backup(*object))
+            .map(|(_, sha256, _)| *sha256)
+            .collect();
+        let is_used = |sha256: &str, object: ArtifactObject| match object {
+            ArtifactObject::Current | ArtifactObject::Retired => {
+                self.named.contains(sha256) || backed_up.contains(sha256)
+            }
+            ArtifactObject::OfBackup(_) | ArtifactObject::Unfinished => is_of_backup(object),
+        };
+        let unused = objects
+            .into_iter()
+            .filter(|(_, sha256, object)| !is_used(sha256, *object));
+        unused.map(|(path, ..)| path).collect()
+    }
+
     async fn find(store: &dyn Snapshots, cluster: ClusterId, state: &State) -> Result<Self, StorageError> {
         let mut users = Self::default();
         users
@@ -85,31 +112,9 @@ struct UnusedArtifacts(BTreeMap<String, Instant>);
 impl UnusedArtifacts {
     /// Notes which of the `listed` objects are unused, and returns those whose grace period is over.
     fn due(&mut self, listed: &[String], users: &ArtifactUsers, now: Instant) -> Vec<String> {
-        let objects: Vec<(&String, &str, ArtifactObject)> = listed
-            .iter()
-            .filter_map(|path| layout::parse_artifact(path).map(|(sha256, object)| (path, sha256, object)))
-            .collect();
-        let is_of_backup = |object: ArtifactObject| match object {
-            ArtifactObject::OfBackup(position) => users.backups.contains(&position),
-            _ => false,
-        };
-        let backed_up: BTreeSet<&str> = objects
-            .iter()
-            .filter(|(.., object)| is_of_backup(*object))
-            .map(|(_, sha256, _)| *sha256)
-            .collect();
         let before = std::mem::take(&mut self.0);
         let mut due = Vec::new();
-        for (path, sha256, object) in objects {
-            let is_used = match object {
-                ArtifactObject::Current | ArtifactObject::Retired => {
-                    users.named.contains(sha256) || backed_up.contains(sha256)
-                }
-                ArtifactObject::OfBackup(_) | ArtifactObject::Unfinished => is_of_backup(object),
-            };
-            if is_used {
-                continue;
-            }
+        for path in users.unused(listed) {
             let since = before.get(path).copied().unwrap_or(now);
             if now.duration_since(since) >= ARTIFACT_GRACE {
                 due.push(path.clone());
@@ -119,6 +124,34 @@ impl UnusedArtifacts {
         }
         due
     }
+}
+
+/// The objects of artifacts that nothing needs now, with their sizes in bytes. Some may be about to be used.
+pub(in crate::api) async fn unused_artifacts(
+    api: &Api,
+    cluster: ClusterId,
+) -> Result<Vec<(String, u64)>, ApiError> {
+    let snapshots = api.deps.snapshots.as_ref();
+    let store = snapshots.store().await?;
+    let mut listed = store.list_sizes(&layout::artifacts_prefix(cluster)).await?;
+    // Those that were uploaded before a takeover are below the cluster's first id.
+    let takeover = api.deps.handle.state().takeover;
+    if let Some(takeover) = takeover {
+        listed.extend(
+            store
+                .list_sizes(&layout::artifacts_prefix(takeover.founded_as))
+                .await?,
+        );
+    }
+    if listed.is_empty() {
+        return Ok(listed);
+    }
+    api.deps.handle.read_index().await?;
+    let users = ArtifactUsers::find(snapshots, cluster, &api.deps.handle.state()).await?;
+    let paths: Vec<String> = listed.iter().map(|(path, _)| path.clone()).collect();
+    let unused: BTreeSet<&String> = users.unused(&paths).into_iter().collect();
+    listed.retain(|(path, _)| unused.contains(path));
+    Ok(listed)
 }
 
 /// Collects artifacts while this coordinator leads, for as long as it is polled.

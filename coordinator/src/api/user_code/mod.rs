@@ -2,11 +2,13 @@
 
 mod artifacts;
 mod collector;
+mod missing;
 mod policy;
 mod resolver;
 
 pub(super) use artifacts::require_artifacts;
-pub(super) use collector::collect_artifacts;
+pub(super) use collector::{collect_artifacts, unused_artifacts};
+pub(super) use missing::{missing_artifacts, watch_artifacts};
 pub(super) use policy::{RestProtection, UserCodePolicy};
 pub(super) use resolver::{ScriptAuthor, read_with_functions};
 
@@ -21,7 +23,7 @@ use holdfast_dataflow::udf::{UdfError, UdfErrorKind};
 use holdfast_plan_cache::PlannedJob;
 use std::sync::Arc;
 use std::time::Duration;
-use tokio::sync::Semaphore;
+use tokio::sync::{RwLock, RwLockReadGuard, RwLockWriteGuard, Semaphore};
 
 const DESCRIBE_PATH: &str = "/functions/describe";
 
@@ -32,6 +34,10 @@ pub(super) struct UserCodeGate {
     memory: Semaphore,
     /// A permit for each script that waits for its functions.
     reads: Arc<Semaphore>,
+    /// Shared by the requests that may come to rely on an artifact, and exclusive to a user's deletion of the unused ones.
+    artifacts: RwLock<()>,
+    /// The digests that the leader's last look has not found in snapshot storage.
+    missing: parking_lot::Mutex<std::collections::BTreeSet<String>>,
 }
 
 impl UserCodeGate {
@@ -39,8 +45,20 @@ impl UserCodeGate {
         Self {
             memory: Semaphore::new(artifacts::mebibytes(policy.upload_bytes_max) as usize),
             reads: Arc::new(Semaphore::new(FUNCTION_READS_MAX)),
+            artifacts: RwLock::new(()),
+            missing: parking_lot::Mutex::default(),
             policy,
         }
+    }
+
+    /// Keeps a user from deleting unused artifacts meanwhile.
+    pub(super) async fn hold_artifacts(&self) -> RwLockReadGuard<'_, ()> {
+        self.artifacts.read().await
+    }
+
+    /// Keeps requests from relying on an artifact meanwhile. `None` while one is in progress.
+    pub(super) fn lock_artifacts(&self) -> Option<RwLockWriteGuard<'_, ()>> {
+        self.artifacts.try_write().ok()
     }
 
     /// The deadline of a request that may transfer an artifact or wait for a runner. Other requests keep their own.

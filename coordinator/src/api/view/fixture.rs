@@ -140,6 +140,8 @@ fn job() -> Job {
         damage: None,
         output_kept_through: CheckpointId(0),
         output_directories: Vec::new(),
+        is_cleaned_up: false,
+        summary: None,
         exceptions: VecDeque::from([JobFailure {
             at_ms: 9_500,
             attempt_number: 1,

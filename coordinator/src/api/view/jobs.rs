@@ -13,6 +13,7 @@ use crate::api::results::collecting;
 use holdfast_dataflow::graph::JobGraph;
 use holdfast_dataflow::udf::FunctionPins;
 use holdfast_machine::state::{Job, JobFailure, JobStatus};
+use holdfast_proto::command::EndedJobSummary;
 use holdfast_rest::model::{
     ExceptionEntry, ExceptionHistory, ExecutionConfig, JobConfigInfo, JobDetails, JobExceptions, JobIdStatus,
     JobIds, JobSummary, VertexInfo, job_plan,
@@ -39,7 +40,24 @@ pub fn ids(cluster_snapshot: ClusterSnapshot<'_>) -> JobIds {
     }
 }
 
-/// One job in a list; `graph` is missing only if its script cannot be planned here.
+/// What the log keeps of an ended job, so that [`summary`] needs no plan.
+#[must_use]
+pub fn ended_summary(
+    cluster_snapshot: ClusterSnapshot<'_>,
+    job: &Job,
+    graph: Option<&JobGraph>,
+) -> EndedJobSummary {
+    let listed = summary(cluster_snapshot, job, graph);
+    let count = |state: &str| listed.tasks.get(state).copied().unwrap_or_default();
+    EndedJobSummary {
+        finished_tasks: count("finished"),
+        canceled_tasks: count("canceled"),
+        failed_tasks: count("failed"),
+        is_query: listed.query,
+    }
+}
+
+/// One job in a list. `graph` is missing only if the job has [`Job::summary`], or its script cannot be planned here.
 #[must_use]
 pub fn summary(cluster_snapshot: ClusterSnapshot<'_>, job: &Job, graph: Option<&JobGraph>) -> JobSummary {
     let vertices = graph
@@ -53,6 +71,11 @@ pub fn summary(cluster_snapshot: ClusterSnapshot<'_>, job: &Job, graph: Option<&
         .into_iter()
         .map(|(word, n)| (word.to_lowercase(), n))
         .collect();
+    if let Some(ended) = job.summary {
+        counts.insert("finished".to_owned(), ended.finished_tasks);
+        counts.insert("canceled".to_owned(), ended.canceled_tasks);
+        counts.insert("failed".to_owned(), ended.failed_tasks);
+    }
     counts.insert("total".to_owned(), counts.values().sum());
     JobSummary {
         jid: job.id.to_string(),
@@ -67,7 +90,7 @@ pub fn summary(cluster_snapshot: ClusterSnapshot<'_>, job: &Job, graph: Option<&
         pending_operators: 0,
         attempt: job.attempt.as_ref().map_or(0, |a| a.number),
         restarts: job.restarts(),
-        query: graph.and_then(collecting).is_some(),
+        query: graph.and_then(collecting).is_some() || job.summary.is_some_and(|ended| ended.is_query),
     }
 }
 
@@ -324,6 +347,29 @@ mod tests {
             serde_json::to_value(ids(cluster_snapshot)).unwrap(),
             serde_json::json!({"jobs":[{"id":"00000000000000000000000000000abc","status":"RUNNING"}]})
         );
+    }
+
+    #[test]
+    fn an_ended_job_is_listed_the_same_without_its_plan() {
+        let (state, live) = fixture::running();
+        let cluster_snapshot = ClusterSnapshot {
+            state: &state,
+            live: &live,
+            now_ms: 20_000,
+        };
+        let graph = fixture::graph();
+        for status in [JobStatus::Finished, JobStatus::Canceled, JobStatus::Failed] {
+            let mut job = Job::clone(&state.jobs[&fixture::JOB]);
+            job.status = status;
+            job.ended_ms = Some(15_000);
+            let planned = serde_json::to_value(summary(cluster_snapshot, &job, Some(&graph))).unwrap();
+            assert_eq!(planned["tasks"][status.as_str().to_lowercase()], 4);
+            job.summary = Some(ended_summary(cluster_snapshot, &job, Some(&graph)));
+            assert_eq!(
+                serde_json::to_value(summary(cluster_snapshot, &job, None)).unwrap(),
+                planned
+            );
+        }
     }
 
     #[test]

@@ -11,8 +11,10 @@ use holdfast_machine::state::{Job, JobStatus};
 use holdfast_proto::control::TaskReport;
 use holdfast_rest::model::{ClusterInfo, EventTimeStall, JobWarning, ProblemInfo, ZooKeeperInfo};
 
-/// A job that has failed for good is a problem for this long; the list of jobs has it afterwards.
-const FAILED_MS: u64 = 15 * 60_000;
+/// A job that has failed for good is an error for this long, so that an alert ends.
+const FAILED_MS: u64 = 24 * 3_600_000;
+/// A repaired object of a checkpoint is a problem for this long.
+const REPAIRED_MS: u64 = 15 * 60_000;
 /// The kind of a coordinator's hung disk.
 pub const DISK_HUNG: &str = "coordinator-disk-hung";
 const JOB_FAILED: &str = "job-failed";
@@ -163,7 +165,7 @@ fn damaged_object(cluster_snapshot: ClusterSnapshot<'_>, job: &Job) -> Option<Pr
     );
     let advice = "newer checkpoints are intact, older ones may not be; find out what deletes or changes objects in \
          snapshot storage";
-    (cluster_snapshot.now_ms < repaired.at_ms + FAILED_MS)
+    (cluster_snapshot.now_ms < repaired.at_ms + REPAIRED_MS)
         .then(|| warning("checkpoint-object-damaged", message, advice))
 }
 
@@ -313,10 +315,7 @@ fn of_job(cluster_snapshot: ClusterSnapshot<'_>, cluster: &ClusterInfo, job: &Jo
                 advice,
             )
         }
-        JobStatus::Failed if cluster_snapshot.now_ms < job.status_ms + FAILED_MS => {
-            let advice = "fix the cause that its exceptions show; `holdfast update` then resumes it from its last checkpoint";
-            error(JOB_FAILED, format!("job '{name}' has failed: {failure}"), advice)
-        }
+        JobStatus::Failed => return failed_job(cluster_snapshot, job, failure),
         // One fails with every change of the leader.
         JobStatus::Running if failed > 1 => {
             let last = job
@@ -346,6 +345,33 @@ fn of_job(cluster_snapshot: ClusterSnapshot<'_>, cluster: &ClusterInfo, job: &Jo
             warning("back-pressure", format!("job '{name}' is backpressured"), advice)
         }
         _ => return None,
+    })
+}
+
+/// A failure is a problem until another job takes the failed one's place. After a day it is a warning, which ends with the
+/// job's checkpoints.
+fn failed_job(cluster_snapshot: ClusterSnapshot<'_>, job: &Job, failure: &str) -> Option<ProblemInfo> {
+    let is_recent = cluster_snapshot.now_ms < job.status_ms + FAILED_MS;
+    // The client of a failed SELECT shows the error, and the cluster is not affected.
+    if job.summary.is_some_and(|ended| ended.is_query)
+        || (!is_recent && job.latest_restorable().is_none())
+        || cluster_snapshot.state.successors(job).next().is_some()
+    {
+        return None;
+    }
+    let message = format!("job '{}' has failed: {failure}", job.name);
+    let advice =
+        "fix the cause that its exceptions show; `holdfast update` then resumes it from its last checkpoint";
+    Some(match is_recent {
+        true => error(JOB_FAILED, message, advice),
+        false => warning(
+            JOB_FAILED,
+            message,
+            format!(
+                "{advice}, or `holdfast checkpoints leftovers {} --delete` gives it up",
+                job.id
+            ),
+        ),
     })
 }
 
@@ -523,9 +549,35 @@ mod tests {
             kinds(Some(1), 20_000, |job| job.status = JobStatus::Failed),
             ["job-failed"]
         );
-        assert_eq!(
-            kinds(Some(1), 20_000 + FAILED_MS, |job| job.status = JobStatus::Failed),
-            [""; 0]
-        );
+    }
+
+    #[test]
+    fn a_failed_job_is_a_problem_until_it_is_resumed_or_given_up() {
+        let (mut state, live) = fixture::running();
+        let mut job = Job::clone(&state.jobs[&fixture::JOB]);
+        job.status = JobStatus::Failed;
+        let severity = |state: &holdfast_machine::State, job: &Job, age_ms: u64| {
+            let cluster_snapshot = ClusterSnapshot {
+                state,
+                live: &live,
+                now_ms: job.status_ms + age_ms,
+            };
+            failed_job(cluster_snapshot, job, "").map(|problem| problem.severity)
+        };
+        assert_eq!(severity(&state, &job, FAILED_MS - 1), Some("error"));
+        assert_eq!(severity(&state, &job, 365 * FAILED_MS), Some("warning"));
+        let mut given_up = job.clone();
+        given_up.checkpoints.clear();
+        assert_eq!(severity(&state, &given_up, FAILED_MS), None);
+
+        let mut successor = given_up;
+        successor.id.0 += 1;
+        successor.submitted_ms = job.status_ms;
+        successor.ancestors.push(holdfast_machine::ancestry::StateOrigin {
+            job: job.id,
+            checkpoint: holdfast_common::CheckpointId(1),
+        });
+        state.jobs.insert(successor.id, Arc::new(successor));
+        assert_eq!(severity(&state, &job, 0), None);
     }
 }

@@ -58,6 +58,7 @@ impl From<ImportRejection> for ApiError {
 pub(crate) async fn import(State(api): ApiState, body: Bytes) -> JsonResult<ImportResponse> {
     let request: ImportRequest = serde_json::from_slice(&body)
         .map_err(|error| ApiError::bad_request(format!("invalid import request: {error}")))?;
+    crate::api::recovery::require_data_served(&api).await?;
     // A retry must see what its first attempt writes.
     let _only_one = api.importing.lock().await;
     // A new leader may not have applied all writes yet.

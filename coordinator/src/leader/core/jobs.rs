@@ -5,8 +5,9 @@ use crate::leader::blocklist::BlocklistStep;
 use crate::leader::input::{Effect, LogLevel, Now};
 use crate::leader::supervisor::{Ctx, JobEvent, JobParts, JobSupervisor};
 use holdfast_common::JobId;
+use holdfast_common::features::ENDED_JOBS;
 use holdfast_machine::changes::StateChange;
-use holdfast_machine::state::State;
+use holdfast_machine::state::{Job, State};
 use std::collections::BTreeSet;
 
 impl LeaderCore {
@@ -46,20 +47,31 @@ impl LeaderCore {
 
     /// Marks a job unless it is done, and gives it a supervisor if it has none.
     pub(super) fn supervise(&mut self, now: Now, state: &State, id: JobId, out: &mut Vec<Effect>) {
+        // A job is no longer done when its checkpoints are discarded, or when the log begins to record clean-ups.
+        let is_done = |job: &Job| job.is_cleaned_up || state.feature_level < ENDED_JOBS;
         match state.jobs.get(&id) {
             None => {
                 self.done.remove(&id);
             }
-            Some(_) if self.done.contains(&id) => return,
+            Some(job) if self.done.contains(&id) && is_done(job) => return,
             Some(_) if self.jobs.contains_key(&id) => self.notify_job(now, state, id, out, JobEvent::Changed),
-            Some(job) => {
-                self.jobs.insert(id, JobSupervisor::new(job, now));
-                // Jobs that are reconciled before this one must not get the slots of its attempt.
-                let held = self.with_supervisor(now, state, id, out, |parts, ctx| parts.slots(ctx));
-                self.slots.record(id, held.unwrap_or_default());
+            Some(job) if job.needs_no_supervisor() => {
+                self.done.insert(id);
+                return;
             }
+            Some(job) => self.start_supervisor(now, state, job, out),
         }
         self.schedule.mark(id);
+    }
+
+    /// Gives a job a new supervisor, and marks it.
+    pub(super) fn start_supervisor(&mut self, now: Now, state: &State, job: &Job, out: &mut Vec<Effect>) {
+        self.done.remove(&job.id);
+        self.jobs.insert(job.id, JobSupervisor::new(job, now));
+        // Jobs that are reconciled before this one must not get the slots of its attempt.
+        let held = self.with_supervisor(now, state, job.id, out, |parts, ctx| parts.slots(ctx));
+        self.slots.record(job.id, held.unwrap_or_default());
+        self.schedule.mark(job.id);
     }
 
     /// Hands an event to a job's supervisor, and marks the job if the event calls for that.

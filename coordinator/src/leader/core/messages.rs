@@ -86,8 +86,8 @@ impl LeaderCore {
             FromWorker::Cancelled { job, attempt } => {
                 self.registry.forget_attempt(worker, job, attempt);
                 // If the job was done, what the worker has written meanwhile has to go.
-                if self.done.remove(&job) {
-                    self.supervise(now, state, job, out);
+                if let Some(ended) = state.jobs.get(&job).filter(|_| self.done.contains(&job)) {
+                    self.start_supervisor(now, state, ended, out);
                 }
                 job
             }

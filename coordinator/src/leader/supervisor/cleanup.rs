@@ -11,10 +11,10 @@ use crate::leader::input::{EVERYTHING, Effect, FromWorker, LogLevel};
 use crate::live::LiveJob;
 use holdfast_common::CheckpointId;
 use holdfast_common::backoff::Backoff;
-use holdfast_common::features::COMBINED_RETENTION;
+use holdfast_common::features::{COMBINED_RETENTION, ENDED_JOBS};
 use holdfast_common::limits::LATE_SWEEP_AFTER;
 use holdfast_machine::command::{CheckpointDetails, Command, Response};
-use holdfast_machine::state::Checkpoint;
+use holdfast_machine::state::{Checkpoint, Job, JobStatus};
 use holdfast_storage::StorageError;
 use std::collections::BTreeSet;
 
@@ -52,6 +52,15 @@ pub(super) fn retention_with(ctx: &Ctx<'_>, checkpoint: &Checkpoint) -> Checkpoi
 fn may_clean_up(ctx: &Ctx<'_>) -> bool {
     let shared = &ctx.shared;
     shared.record.is_current(ctx) && ctx.job.damage.is_none() && !shared.commit.is_owed_after_cancel(ctx.job)
+}
+
+/// Whether every checkpoint that the job has ever triggered is complete. Checkpoint numbers would have a gap otherwise.
+fn has_no_late_uploads(job: &Job) -> bool {
+    let stats = &job.checkpoint_stats;
+    job.status == JobStatus::Finished
+        && job.attempts == 1
+        && stats.failed == 0
+        && stats.completed == stats.newest_completed.0
 }
 
 /// Keeps retention and collection going.
@@ -105,7 +114,7 @@ impl JobPart for Cleanup {
         }
         let floor = self.sweep_floor(ctx);
         let Some(work) = to_collect(job, &ctx.shared.deleted.0, floor).map(Box::new) else {
-            return;
+            return self.record_end(ctx);
         };
         self.collecting = true;
         self.sweeping = floor;
@@ -152,6 +161,7 @@ impl JobPart for Cleanup {
             .polled_if(self.is_sweep_due())
             .busy_if(!self.is_idle() || self.tries > 0 || self.writing > 0)
             .busy_if(!self.is_swept_for_good || !ctx.shared.deleted.0.is_empty())
+            .busy_if(ctx.state.feature_level >= ENDED_JOBS && !ctx.job.is_cleaned_up)
     }
 
     fn describe(&self, live: &mut LiveJob) {
@@ -171,6 +181,27 @@ impl Cleanup {
 
     fn late_sweep_at_ms(&self) -> Option<u64> {
         Some(self.end_swept_at_ms?.saturating_add(millis(LATE_SWEEP_AFTER)))
+    }
+
+    /// Keeps the log's record of whether an ended job is cleaned up, by which later leaders leave it alone. It is called when
+    /// nothing is to be retired or deleted now.
+    fn record_end(&mut self, ctx: &mut Ctx<'_>) {
+        let job = ctx.job;
+        // The checkpoint of a savepoint is retired once that is copied.
+        let is_cleaned_up =
+            self.is_swept_for_good && job.operations.iter().all(|operation| !operation.is_open());
+        if ctx.state.feature_level >= ENDED_JOBS
+            && job.status.is_terminal()
+            && job.is_cleaned_up != is_cleaned_up
+        {
+            self.proposing = true;
+            let command = Command::SetCleanedUp {
+                epoch: ctx.epoch,
+                job: job.id,
+                is_cleaned_up,
+            };
+            ctx.propose(Purpose::Cleanup, command);
+        }
     }
 
     /// Proposes to forget the deleted checkpoints, unless the entry of a later checkpoint will.
@@ -221,7 +252,7 @@ impl Cleanup {
                 }
                 // A sweep that began before the job's end may have missed objects, and does not count.
                 if floor == Some(EVERYTHING) && ctx.phase() == JobPhase::Ended {
-                    self.is_swept_for_good = self.end_swept_at_ms.is_some();
+                    self.is_swept_for_good = self.end_swept_at_ms.is_some() || has_no_late_uploads(ctx.job);
                     self.end_swept_at_ms = (!self.is_swept_for_good).then_some(ctx.now.mono_ms);
                 }
             }

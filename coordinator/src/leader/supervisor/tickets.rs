@@ -34,7 +34,7 @@ pub enum Purpose {
     CommitDone(CheckpointId),
     /// A checkpoint failed.
     CheckpointFailed,
-    /// Checkpoints are retired or forgotten.
+    /// Checkpoints are retired or forgotten, or an ended job is cleaned up.
     Cleanup,
 }
 

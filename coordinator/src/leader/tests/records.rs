@@ -2,6 +2,7 @@
 
 use super::harness::{JOB, LeaderHarness};
 use crate::leader::ports::Snapshots;
+use crate::recovery::markers::{self, MarkerHistory};
 use crate::recovery::{records, takeover};
 use holdfast_common::{ClusterId, JobId, generation, layout};
 use holdfast_machine::recovery::JobRecord;
@@ -122,4 +123,71 @@ async fn records_are_collected_until_the_cluster_is_taken_over() {
     assert!(matches!(write(JOB, own(3)).await, Err(StorageError::Conflict(_))));
     assert!(records::collect(&store, cluster, &state).await.is_err());
     assert_eq!(listed().await.len(), kept.len() + 1);
+}
+
+#[tokio::test]
+async fn expired_markers_and_records_come_back_only_beside_the_clusters_other_objects() {
+    let directory = tempfile::tempdir().unwrap();
+    let config = holdfast_common::config::Configuration::new();
+    let open = |url: &str| SnapshotStore::open(url, &config).unwrap();
+    let (cluster, mut state) = (ClusterId(1), running().state);
+    state.takeover = Some(holdfast_machine::recovery::Takeover {
+        generation: 2,
+        founded_as: ClusterId(2),
+    });
+    let mut idle = state.clone();
+    idle.jobs.clear();
+    let newest = state.jobs[&JOB]
+        .latest_restorable()
+        .unwrap()
+        .manifest_path
+        .clone();
+    let record = layout::record(cluster, JOB, 1);
+    // The store, the one object that is left in it, whether a job runs, and whether the markers come back.
+    let cases = [
+        ("directory", None, true, false),
+        ("directory", None, false, false),
+        ("directory", Some(&record), true, false),
+        ("directory", Some(&record), false, true),
+        ("directory", Some(&newest), true, true),
+        ("bucket", None, true, false),
+        ("bucket", None, false, true),
+        ("bucket", Some(&newest), true, true),
+    ];
+    for (index, case @ (kind, left, runs, comes_back)) in cases.into_iter().enumerate() {
+        let store = match kind {
+            "bucket" => open(&format!("memory://expired-{index}")),
+            _ => open(&format!("file://{}/{index}", directory.path().display())),
+        };
+        if let Some(path) = left {
+            store.put_new(path, "left".into()).await.unwrap();
+        }
+        let store = store.requiring_marker();
+        let state = if runs { &state } else { &idle };
+        let restored = markers::restore(&store, cluster, state, MarkerHistory::Seen).await;
+        assert_eq!(restored.is_ok(), comes_back, "{case:?}");
+        for marker in [
+            layout::mark(cluster),
+            layout::takeover(cluster, 1),
+            layout::takeover(cluster, 2),
+        ] {
+            assert_eq!(store.exists(&marker).await, Ok(comes_back), "{case:?}");
+        }
+        if comes_back && runs {
+            records::collect(&store, cluster, state).await.unwrap();
+            let record = records::read(&store, cluster, JOB, state.position()).await;
+            assert_eq!(record.unwrap().job.attempt, state.jobs[&JOB].attempt);
+        }
+    }
+
+    // A new leader takes an empty directory for a new storage only if the cluster has not used one.
+    let job = std::sync::Arc::make_mut(state.jobs.get_mut(&JOB).unwrap());
+    job.status = JobStatus::Canceled;
+    job.is_cleaned_up = true;
+    job.checkpoints.clear();
+    let store = open(&format!("file://{}/empty", directory.path().display())).requiring_marker();
+    for (state, is_marked) in [(&state, false), (&idle, true)] {
+        let marked = markers::restore(&store, cluster, state, MarkerHistory::Unseen).await;
+        assert_eq!(marked.is_ok(), is_marked);
+    }
 }

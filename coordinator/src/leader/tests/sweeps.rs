@@ -2,9 +2,9 @@
 
 use super::harness::{JOB, LeaderHarness};
 use crate::leader::input::{EVERYTHING, LeaderInput};
-use holdfast_common::CheckpointId;
-use holdfast_common::limits::LATE_SWEEP_AFTER;
-use holdfast_machine::command::Command;
+use holdfast_common::limits::{ENDED_JOBS_MAX, LATE_SWEEP_AFTER};
+use holdfast_common::{CheckpointId, JobId};
+use holdfast_machine::command::{Command, Response};
 use holdfast_machine::state::JobStatus;
 
 fn running() -> LeaderHarness {
@@ -107,4 +107,56 @@ fn a_worker_that_stops_long_after_the_end_has_its_job_swept_again() {
     assert_eq!(last_sweeps(&harness).len(), before + 2);
     harness.advance(late_ms());
     assert_eq!(last_sweeps(&harness).len(), before + 2, "and then it is done");
+}
+
+#[test]
+fn a_new_leader_asks_nothing_of_storage_for_jobs_that_are_cleaned_up() {
+    let mut harness = running();
+    cancel(&mut harness);
+    (0..2).for_each(|worker| harness.kill(worker));
+    for job in (1..ENDED_JOBS_MAX as u128).map(|n| JobId(JOB.0 + n)) {
+        harness.submit_as(job, 1, &[]);
+        harness.apply(Command::CancelJob { job });
+        harness.run_until_idle();
+    }
+    // A leader that dies before the second sweep leaves it to the next.
+    harness.lead();
+    harness.advance(late_ms() + 1_000);
+    let cleaned_up = harness.state.jobs.values().filter(|job| job.is_cleaned_up);
+    assert_eq!(cleaned_up.count(), ENDED_JOBS_MAX);
+
+    harness.storage_effects = Some(Vec::new());
+    harness.lead();
+    harness.advance(late_ms() + 1_000);
+    assert_eq!(harness.storage_effects.unwrap().len(), 0);
+    assert_eq!(harness.core.unwrap().reconciliations(), 0);
+}
+
+#[test]
+fn retained_checkpoints_stay_until_a_user_discards_them() {
+    let mut harness = LeaderHarness::new(2, 1, 2, 0x5eed);
+    harness.lead();
+    let settings = [
+        ("execution.checkpointing.interval", "100 ms"),
+        (
+            "execution.checkpointing.externalized-checkpoint-retention",
+            "RETAIN_ON_CANCELLATION",
+        ),
+    ];
+    harness.submit(2, &settings);
+    harness.until(1_000, "two checkpoints", |w| {
+        w.job().checkpoint_stats.completed >= 2
+    });
+    let discard = Command::DiscardCheckpoints { job: JOB };
+    assert!(matches!(harness.apply(discard.clone()), Response::Rejected(_)));
+    cancel(&mut harness);
+    harness.until(2 * late_ms(), "it is cleaned up", |w| w.job().is_cleaned_up);
+    harness.lead();
+    harness.advance(2_000);
+    assert!(!harness.manifests.is_empty());
+
+    assert_eq!(harness.apply(discard), Response::Done);
+    harness.inputs.push_back(LeaderInput::Applied);
+    harness.until(2 * late_ms(), "it is cleaned up again", |w| w.job().is_cleaned_up);
+    assert!(harness.job().checkpoints.is_empty() && harness.manifests.is_empty());
 }

@@ -157,6 +157,11 @@ impl EnsembleService {
                  features enable`"
             )));
         }
+        if context.raft.watch_leadership().borrow().is_leader
+            && let Err(waits) = context.raft.state().require_no_recovery_wait()
+        {
+            return Err(Status::failed_precondition(waits.to_string()));
+        }
         let (mut terms, mut leadership) = (self.term.subscribe(), context.raft.watch_leadership());
         // An elected leader is about to serve. On a slow link, a server that is sent away loses two round trips.
         let claiming = match leadership.borrow().is_leader {

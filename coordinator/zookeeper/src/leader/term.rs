@@ -82,14 +82,14 @@ impl LeaderSessions {
     }
 }
 
-/// This coordinator's epoch, if it leads a cluster that has the tree.
+/// This coordinator's epoch, if it leads a cluster that has the tree and does not wait for its recovery.
 fn own_epoch(context: &LeaderContext) -> Option<LeaderEpoch> {
     let state = context.raft.state();
     let claim = state
         .leader
         .as_ref()
         .filter(|claim| claim.incarnation == context.incarnation)?;
-    (state.feature_level >= ZOOKEEPER).then_some(claim.epoch)
+    (state.feature_level >= ZOOKEEPER && state.serves_clients()).then_some(claim.epoch)
 }
 
 /// Never returns.

@@ -1,0 +1,105 @@
+//! `checkpoints leftovers`.
+
+use crate::args::{ClusterTarget, OutputFormat};
+use crate::client::connect;
+use crate::client::resolve::resolve;
+use crate::error::CliError;
+use crate::output::console::{print, print_json};
+use crate::output::{TerminalTable, bytes, colours, count, or_dash, shortened};
+use holdfast_local::exit::Exit;
+use holdfast_rest::client::{Idempotency, Method, RestClient, RestRequest};
+use holdfast_rest::model::{Leftover, Leftovers, UNUSED_ARTIFACTS};
+use serde_json::json;
+
+/// Lists the leftovers of one job or of all, and deletes them if the user asks for that.
+pub(super) async fn leftovers(
+    job: Option<&str>,
+    deletes: bool,
+    target: &ClusterTarget,
+) -> Result<Exit, CliError> {
+    let client = connect::connect(target)?;
+    let job = match job {
+        Some(job) => Some(resolve(&client, job).await?),
+        None => None,
+    };
+    let found = match (&job, deletes) {
+        (Some(job), true) => vec![delete(&client, job).await?],
+        (None, true) => delete_all(&client).await?,
+        (_, false) => {
+            let mut all = list(&client).await?;
+            all.retain(|leftover| job.as_ref().is_none_or(|job| leftover.id == *job));
+            all
+        }
+    };
+    match target.output {
+        OutputFormat::Json => print_json(&json!({ "deleted": deletes, "leftovers": found }))?,
+        OutputFormat::Table => print(&report(&found, deletes)),
+    }
+    match (job, found.first().and_then(|only| only.kept_because.as_ref())) {
+        (Some(job), Some(reason)) if deletes => Err(CliError::error(format!(
+            "the objects of job {job} are kept: {reason}"
+        ))),
+        _ => Ok(Exit::Ok),
+    }
+}
+
+async fn list(client: &RestClient) -> Result<Vec<Leftover>, CliError> {
+    let listed: Leftovers = client
+        .read(&RestRequest::get("/v1/checkpoints/leftovers").slow())
+        .await?;
+    Ok(listed.leftovers)
+}
+
+async fn delete(client: &RestClient, id: &str) -> Result<Leftover, CliError> {
+    let path = format!("/v1/checkpoints/leftovers/{id}");
+    Ok(client
+        .read(&RestRequest::new(Method::DELETE, path, Idempotency::Idempotent).slow())
+        .await?)
+}
+
+async fn delete_all(client: &RestClient) -> Result<Vec<Leftover>, CliError> {
+    let mut outcomes = Vec::new();
+    for listed in list(client).await? {
+        if listed.id != UNUSED_ARTIFACTS {
+            outcomes.push(delete(client, &listed.id).await?);
+        }
+    }
+    // Last, because the jobs' artifacts are unused only now.
+    outcomes.push(delete(client, UNUSED_ARTIFACTS).await?);
+    outcomes.retain(|outcome| outcome.objects > 0);
+    Ok(outcomes)
+}
+
+fn report(found: &[Leftover], is_deleted: bool) -> String {
+    if found.is_empty() {
+        return "snapshot storage has no leftovers\n".to_owned();
+    }
+    let mut table = TerminalTable::new(&["JOB", "NAME", "STATE", "OBJECTS", "SIZE", "KEPT BECAUSE"]);
+    for leftover in found {
+        table.row([
+            leftover.id.clone(),
+            or_dash(leftover.name.as_deref().map(|name| shortened(name, 32))),
+            leftover.state.clone(),
+            count(leftover.objects),
+            bytes(leftover.bytes),
+            or_dash(leftover.kept_because.as_deref()),
+        ]);
+    }
+    let size = |is_kept: bool| {
+        let chosen = found
+            .iter()
+            .filter(|leftover| leftover.kept_because.is_some() == is_kept);
+        bytes(chosen.map(|leftover| leftover.bytes).sum())
+    };
+    let verb = if is_deleted {
+        "deleted"
+    } else {
+        "--delete would delete"
+    };
+    format!(
+        "{}\n{verb} {}; {} are kept\n",
+        table.render(colours()),
+        size(false),
+        size(true)
+    )
+}

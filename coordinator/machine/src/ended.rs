@@ -1,0 +1,120 @@
+//! Ended jobs: what spares a new leader from visiting them, and who still needs their checkpoints (docs/internals/adr/0080).
+
+use crate::apply::ApplyResult;
+use crate::command::{Rejection, Response};
+use crate::jobs::find;
+use crate::operations::{Operation, OperationKind};
+use crate::state::{Job, State};
+use holdfast_common::JobId;
+use holdfast_common::features::ENDED_JOBS;
+use holdfast_proto::command::EndedJobSummary;
+
+impl Job {
+    /// Whether a new leader has nothing to do for it.
+    #[must_use]
+    pub fn needs_no_supervisor(&self) -> bool {
+        self.is_cleaned_up && self.latest_restorable().is_none_or(|c| c.committed)
+    }
+
+    /// Whether it has started from a checkpoint of the job `origin` in snapshot storage, and not from a savepoint.
+    fn is_restored_from(&self, origin: &str) -> bool {
+        self.operations.iter().any(|operation| {
+            matches!(&operation.request.kind, OperationKind::Restore { location, .. } if location.contains(origin))
+        })
+    }
+}
+
+impl State {
+    /// Why the objects of a job must stay in snapshot storage; `None` if a user may delete them. The cluster may have forgotten
+    /// the job.
+    #[must_use]
+    pub fn reason_to_keep(&self, id: JobId) -> Option<String> {
+        if let Some(reason) = self.jobs.get(&id).and_then(|job| self.own_reason_to_keep(job)) {
+            return Some(reason);
+        }
+        let origin = id.to_string();
+        self.jobs.values().find_map(|other| {
+            // A job that has ended before its first checkpoint is resumed from where it started.
+            let may_start_again = !other.ancestors.is_empty()
+                && other.checkpoint_stats.completed == 0
+                && !self.has_successor_that_ran(other);
+            if other.pending_restore().is_some() {
+                // A restore also reads the last state of the job that it replaces.
+                Some(format!(
+                    "job {} is still copying the state that it starts from",
+                    other.id
+                ))
+            } else if (!other.status.is_terminal() || may_start_again) && other.is_restored_from(&origin) {
+                Some(format!("job {} has started from its checkpoint", other.id))
+            } else {
+                None
+            }
+        })
+    }
+
+    fn own_reason_to_keep(&self, job: &Job) -> Option<String> {
+        let is_uncommitted = job.latest_restorable().is_some_and(|c| !c.committed);
+        let reason = if !job.status.is_terminal() {
+            "it has not ended"
+        } else if job.operations.iter().any(Operation::is_open) {
+            "its savepoint is being copied"
+        } else if is_uncommitted && !self.has_successor_that_ran(job) {
+            "the output of its last checkpoint is not committed yet"
+        } else if job.latest_restorable().is_some() && self.feature_level < ENDED_JOBS {
+            "discarding its checkpoints needs `holdfast features enable`"
+        } else {
+            return None;
+        };
+        Some(reason.to_owned())
+    }
+
+    /// The jobs that were submitted after the end of `job`, and continue its state, or have the name that a user gave it.
+    pub fn successors<'a>(&'a self, job: &'a Job) -> impl Iterator<Item = &'a Job> {
+        let is_named = job.is_named();
+        let later = self
+            .jobs
+            .values()
+            .filter(move |other| other.id != job.id && other.submitted_ms >= job.status_ms);
+        later.map(|other| &**other).filter(move |other| {
+            (is_named && other.name == job.name) || other.ancestors.iter().any(|origin| origin.job == job.id)
+        })
+    }
+
+    fn has_successor_that_ran(&self, job: &Job) -> bool {
+        self.successors(job)
+            .any(|successor| successor.checkpoint_stats.completed > 0)
+    }
+}
+
+fn find_ended(state: &mut State, id: JobId) -> Result<&mut Job, Rejection> {
+    state.require_level(ENDED_JOBS, "the upkeep of ended jobs")?;
+    let job = find(state, id)?;
+    match job.status.is_terminal() {
+        true => Ok(job),
+        false => Err(Rejection::Conflict(format!("job {id} has not ended"))),
+    }
+}
+
+pub(crate) fn set_cleaned_up(state: &mut State, id: JobId, is_cleaned_up: bool) -> ApplyResult {
+    let job = find_ended(state, id)?;
+    // A user may have discarded checkpoints since the leader's proposal.
+    job.is_cleaned_up = is_cleaned_up && job.checkpoints.values().all(|c| !c.retired);
+    Ok(Response::Done)
+}
+
+pub(crate) fn summarize(state: &mut State, id: JobId, summary: EndedJobSummary) -> ApplyResult {
+    find_ended(state, id)?.summary = Some(summary);
+    Ok(Response::Done)
+}
+
+pub(crate) fn discard_checkpoints(state: &mut State, id: JobId) -> ApplyResult {
+    if let Some(reason) = state.reason_to_keep(id) {
+        return Err(Rejection::Conflict(format!(
+            "the checkpoints of job {id} are kept: {reason}"
+        )));
+    }
+    let job = find_ended(state, id)?;
+    job.checkpoints.values_mut().for_each(|c| c.retired = true);
+    job.is_cleaned_up = false;
+    Ok(Response::Done)
+}
