@@ -31,6 +31,7 @@ import org.apache.hadoop.hdfs.MiniDFSNNTopology;
 public class MiniHdfs {
     private final MiniDFSCluster cluster;
     private final DistributedFileSystem files;
+    private final List<MiniDFSCluster.DataNodeProperties> stopped = new ArrayList<>();
     private int active = 0;
 
     MiniHdfs(String nameservice, int port) throws IOException {
@@ -45,7 +46,7 @@ public class MiniHdfs {
                 .addNN(new MiniDFSNNTopology.NNConf("nn2").setIpcPort(port + 1));
         cluster = new MiniDFSCluster.Builder(server, new File("dfs").getAbsoluteFile())
                 .nnTopology(new MiniDFSNNTopology().addNameservice(namenodes))
-                .numDataNodes(1)
+                .numDataNodes(server.getInt("test.datanodes", 1))
                 .build();
         cluster.waitActive();
         cluster.transitionToActive(active);
@@ -59,7 +60,7 @@ public class MiniHdfs {
 
     List<String> run(String[] words) throws Exception {
         // Hadoop's client would wait for a failover, which cannot be asked for meanwhile.
-        if (!words[0].matches("active|demote|failover|crash") && !cluster.getNameNode(active).isActiveState()) {
+        if (!words[0].matches("active|demote|failover|crash|.*-datanodes?") && !cluster.getNameNode(active).isActiveState()) {
             throw new IllegalStateException("no NameNode is active");
         }
         List<String> answer = new ArrayList<>();
@@ -75,6 +76,13 @@ public class MiniHdfs {
                 promoteOther();
                 cluster.restartNameNode(1 - active, true);
             }
+            case "stop-datanode" -> stopped.add(cluster.stopDataNode(0));
+            case "restart-datanodes" -> {
+                while (!stopped.isEmpty()) {
+                    cluster.restartDataNode(stopped.remove(0), true);
+                }
+            }
+            case "replication" -> answer.add(Short.toString(files.getFileStatus(new Path(words[1])).getReplication()));
             case "safemode" -> files.setSafeMode(words[1].equals("true") ? SafeModeAction.ENTER : SafeModeAction.LEAVE, true);
             case "mkdir" -> {
                 Path path = new Path(words[1]);

@@ -1,4 +1,4 @@
-//! A real HDFS on loopback: Hadoop's `MiniDFSCluster` with two NameNodes and a DataNode, in one JVM.
+//! A real HDFS on loopback: Hadoop's `MiniDFSCluster` with two NameNodes in one JVM. It has one DataNode, or those of [`datanodes`].
 //!
 //! `HDFS_LIBS` names the folder with its jars. Hadoop's own client reads and writes for the tests.
 
@@ -18,6 +18,12 @@ use tempfile::TempDir;
 
 /// The name under which clients find the active NameNode: `hdfs://mini/`.
 pub const NAMESERVICE: &str = "mini";
+
+/// The settings for a server with several DataNodes and HDFS's default replication.
+#[must_use]
+pub fn datanodes(count: &str) -> [(&str, &str); 2] {
+    [("test.datanodes", count), ("dfs.replication", "3")]
+}
 
 /// The server. Dropping it and its directories ends it and removes its files.
 ///
@@ -176,6 +182,21 @@ impl HdfsServer {
     /// Stops the active NameNode with its connections, makes the other one active, and starts the first again as a standby.
     pub fn crash_namenode(&self) -> Result<()> {
         self.ask(&["crash"]).map(drop)
+    }
+
+    /// Stops the DataNode that has run longest. The NameNode hands it out for ten more minutes.
+    pub fn stop_datanode(&self) -> Result<()> {
+        self.ask(&["stop-datanode"]).map(drop)
+    }
+
+    /// Starts the stopped DataNodes again, with their blocks and ports.
+    pub fn restart_datanodes(&self) -> Result<()> {
+        self.ask(&["restart-datanodes"]).map(drop)
+    }
+
+    /// The number of replicas that the file at an absolute path is to have.
+    pub fn replication(&self, path: &str) -> Result<u32> {
+        Ok(self.ask(&["replication", path])?.concat().parse()?)
     }
 
     /// Enters or leaves safe mode, in which the active NameNode refuses every change.
