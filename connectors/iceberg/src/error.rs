@@ -62,6 +62,10 @@ impl IcebergError {
         ))
     }
 
+    pub(super) fn missing_global_spec() -> Self {
+        Self::unavailable("the catalog has not kept the partition spec for deletes".to_owned())
+    }
+
     pub(super) fn caused_by(self, cause: impl std::error::Error + Send + Sync + 'static) -> Self {
         Self::new(self.kind, self.error.caused_by(cause))
     }

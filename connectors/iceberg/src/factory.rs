@@ -208,11 +208,13 @@ impl Sink for IcebergSink {
     fn recover(
         &self,
         job: JobId,
-        _: AttemptId,
+        attempt: AttemptId,
         restored: Option<CheckpointId>,
     ) -> Result<(), ConnectorError> {
         #[cfg(feature = "iceberg")]
-        return super::commit::recover(&self.0, job, restored).map_err(|error| error.about(&self.0));
+        return super::commit::recover(&self.0, job, restored)
+            .and_then(|()| super::write::recover_row_logs(&self.0, job, attempt, restored))
+            .map_err(|error| error.about(&self.0));
         #[cfg(not(feature = "iceberg"))]
         Err(not_built(&self.0))
     }

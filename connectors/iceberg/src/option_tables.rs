@@ -122,6 +122,8 @@ pub(crate) const WRITE: OptionTable = option_table! { "iceberg-write":
         "A column's Bloom filter, and its share of false positives";
     Used ["write.object-storage.enabled", "write.object-storage.partitioned-paths"] = "`false`, `true`",
         "Begins the paths of data files with a hash, and keeps the partition in them.";
+    Used ["sink.commit-interval"] = "`0`",
+        "[Commits once in this time](#commit-interval), such as `5 min`, and not with each checkpoint. Not in Flink.";
     Used ["sink.skip-lost-output-through"],
         "The number of a checkpoint. Its [lost output](#changes-by-other-engines) and that of earlier ones is left out.";
     Ignored ["write.distribution-mode"], "Ignored. Each subtask writes a file for each partition that it has rows of.";

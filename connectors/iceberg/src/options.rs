@@ -10,6 +10,7 @@ use holdfast_dataflow::graph::TableSpec;
 use holdfast_dataflow::options::Options;
 use holdfast_storage::StoreSettings;
 use std::path::PathBuf;
+use std::time::Duration;
 
 /// The table property that makes every row replace the row of its key.
 pub(super) const UPSERT: &str = "write.upsert.enabled";
@@ -20,6 +21,8 @@ pub(super) const FORMAT_VERSION: &str = "format-version";
 pub(super) const DELETION_VECTORS: &str = "sink.deletion-vectors";
 /// The newest checkpoint whose output may be left out if its files or its table are gone.
 pub(super) const SKIP_LOST: &str = "sink.skip-lost-output-through";
+/// The time for which a writer keeps its files open across checkpoints.
+pub(super) const COMMIT_INTERVAL: &str = "sink.commit-interval";
 pub(super) const JDBC_SCHEMA_VERSION: &str = "jdbc.schema-version";
 pub(super) const JDBC_INIT_TABLES: &str = "jdbc.init-catalog-tables";
 /// Parquet's codecs by Iceberg's names, the default first.
@@ -122,6 +125,7 @@ impl IcebergOptions {
             ));
         }
         options.value::<u64>(SKIP_LOST)?;
+        options.value::<Duration>(COMMIT_INTERVAL)?;
         options.flag(DELETION_VECTORS)?;
         let version = options.choice(FORMAT_VERSION, &["2", "1", "3"])?;
         if self.upserts == Some(true) && spec.primary_key.is_empty() {
@@ -159,6 +163,12 @@ impl IcebergOptions {
                 Some("3") => has_vectors || self.upserts == Some(true),
                 Some(_) => false,
             }
+    }
+
+    /// `None` if every checkpoint is committed.
+    pub(super) fn commit_interval(&self) -> Option<Duration> {
+        let interval = Options::with_prefix(&self.spec, "").value::<Duration>(COMMIT_INTERVAL);
+        interval.ok()?.filter(|interval| interval.as_millis() > 0)
     }
 
     /// Whether the user accepts that this checkpoint's output is left out if it is lost.

@@ -303,6 +303,12 @@ impl Warehouse {
         contents.into_iter().collect()
     }
 
+    /// As [`Self::read`], of several files.
+    pub(super) fn read_each(&self, locations: &[String]) -> Result<Vec<Option<Bytes>>> {
+        let contents = for_each_location(locations, |location| self.read(location));
+        contents.into_iter().collect()
+    }
+
     pub(super) fn exists(&self, location: &str) -> Result<bool> {
         if let FileAddress::Local(path) = address(location)? {
             let found = if_found(std::fs::metadata(path)).map_err(|e| failed("read", location, e))?;
@@ -345,6 +351,17 @@ impl Warehouse {
                 std::io::Error::other("another request writes it"),
             )),
         }
+    }
+
+    /// As [`Self::write`], of several files.
+    pub(super) fn write_all(&self, files: &[(String, Bytes)]) -> Result<()> {
+        let contents: BTreeMap<&str, &Bytes> =
+            files.iter().map(|(at, content)| (at.as_str(), content)).collect();
+        let locations: Vec<&str> = contents.keys().copied().collect();
+        let written = for_each_location(&locations, |location| {
+            self.write(location, Bytes::clone(contents[location]))
+        });
+        written.into_iter().collect()
     }
 
     /// As [`Self::write`], unless the file exists. Returns whether it has written.
@@ -398,6 +415,12 @@ impl Warehouse {
         })
     }
 
+    /// As [`Self::delete_directory`], of several directories.
+    pub(super) fn delete_directories(&self, locations: &[String]) -> Result<()> {
+        let deleted = for_each_location(locations, |location| self.delete_directory(location));
+        deleted.into_iter().collect()
+    }
+
     /// Deletes a directory with everything in it.
     pub(super) fn delete_directory(&self, location: &str) -> Result<()> {
         if let FileAddress::Local(path) = address(location)? {
@@ -408,10 +431,13 @@ impl Warehouse {
         let may_have_directories = matches!(store_of(location), Some(StoreKind::Hdfs | StoreKind::Azure));
         self.request("delete", location, LONG_DEADLINE, async move |store, path| {
             let files = store.list(Some(&path)).map_ok(|file| file.location).boxed();
-            store
-                .delete_stream(files)
-                .try_for_each(|_| std::future::ready(Ok(())))
-                .await?;
+            let mut deletions = store.delete_stream(files);
+            while let Some(deleted) = deletions.next().await {
+                // Another worker may delete the same directory.
+                if !matches!(deleted, Err(object_store::Error::NotFound { .. })) {
+                    deleted?;
+                }
+            }
             match may_have_directories {
                 true => delete_empty_tree(&*store, path).await,
                 false => Ok(()),

@@ -14,7 +14,7 @@ use super::deletion_vector::to_deletion_vector;
 use super::manifests::{ManifestKind, SnapshotFiles, edited};
 use crate::catalog::LoadedTable;
 use crate::error::{IcebergError, Result};
-use crate::options::SKIP_LOST;
+use crate::options::{IcebergOptions, SKIP_LOST};
 use iceberg::spec::{
     DataContentType, DataFile, DataFileFormat, Datum, FormatVersion, ManifestContentType, ManifestFile,
     ManifestWriter, PrimitiveType, Struct, UNASSIGNED_SEQUENCE_NUMBER,
@@ -25,14 +25,22 @@ use std::hash::BuildHasher;
 
 /// What a commit does about a file that is gone.
 #[derive(Debug, Clone, Copy)]
-pub(super) enum LostFiles {
+pub(crate) enum LostFiles {
     Skip,
     /// With the checkpoint that the user can name to skip them.
     Fail(u64),
 }
 
 impl LostFiles {
-    fn on_missing(self, location: &str) -> Result<()> {
+    /// For the files of `checkpoint`, in the commit of `completed`.
+    pub(crate) fn of(options: &IcebergOptions, checkpoint: u64, completed: u64) -> Self {
+        match options.skips_lost(checkpoint) {
+            true => Self::Skip,
+            false => Self::Fail(completed),
+        }
+    }
+
+    pub(crate) fn on_missing(self, location: &str) -> Result<()> {
         let Self::Fail(checkpoint) = self else {
             tracing::warn!(
                 location,

@@ -1,5 +1,6 @@
 //! The stored form of what one subtask has written for one checkpoint.
 
+use super::deferred::DeferredRows;
 use super::key_basis::KeyBasis;
 use crate::catalog::LoadedTable;
 use crate::columns::ColumnIds;
@@ -18,6 +19,8 @@ use serde::{Deserialize, Serialize};
 pub(crate) const FIRST_VERSION: u32 = 1;
 /// It may have staged groups, a binding, and no files at all.
 pub(crate) const COMMITTABLE_VERSION: u32 = 2;
+/// It has a row log. From feature level 5 on.
+pub(crate) const ROW_LOG_VERSION: u32 = 3;
 
 /// The [`description_weight`] of the files that a writer or a commit holds in memory at once: some megabytes.
 pub(crate) const DESCRIPTIONS_WEIGHT_MAX: usize = 20_000;
@@ -47,6 +50,12 @@ pub(crate) struct PreparedIcebergFiles {
     /// The writer's time at the checkpoint. Absent before feature level 5.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub prepared_ms: Option<u64>,
+    /// The rows that the writer keeps in open files. There are no `groups` then.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub deferred: Option<DeferredRows>,
+    /// The directory of the row log whose rows are in `groups`. The commit deletes it.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub closed_log: Option<String>,
 }
 
 /// How a job has matched its script with the table.
@@ -101,9 +110,9 @@ impl PreparedIcebergFiles {
     pub(crate) fn read(data: &[u8]) -> Result<Self> {
         let prepared: Self = serde_json::from_slice(data).map_err(unreadable)?;
         match prepared.v {
-            FIRST_VERSION | COMMITTABLE_VERSION => Ok(prepared),
+            FIRST_VERSION | COMMITTABLE_VERSION | ROW_LOG_VERSION => Ok(prepared),
             other => Err(unreadable(format!(
-                "it has version {other}, this build supports {COMMITTABLE_VERSION}"
+                "it has version {other}, this build supports {ROW_LOG_VERSION}"
             ))),
         }
     }

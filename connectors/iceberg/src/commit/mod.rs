@@ -1,10 +1,11 @@
-//! Adds prepared files to a table, one snapshot for each checkpoint.
+//! Adds prepared files to a table, one snapshot for each checkpoint that has closed files.
 //!
 //! A commit is optimistic: it builds on the version that it has loaded, and begins again if another writer was quicker. That
 //! writer may be another worker with the same committables, so every try first reads what is committed ([`progress`]).
 
 mod added;
 mod committable;
+pub(super) mod deferred;
 mod deletion_vector;
 mod expiry;
 mod key_basis;
@@ -14,9 +15,10 @@ mod progress;
 mod retention;
 mod snapshot;
 
+pub(super) use added::LostFiles;
 pub(super) use committable::{
     COMMITTABLE_VERSION, DESCRIPTIONS_WEIGHT_MAX, DataFileGroup, FIRST_VERSION, PreparedIcebergFiles,
-    TableBinding, description_weight,
+    ROW_LOG_VERSION, TableBinding, description_weight,
 };
 pub(super) use expiry::report_history;
 pub(super) use key_basis::KeyBasis;
@@ -27,7 +29,7 @@ use super::catalog::{self, IcebergCatalog, LoadedTable, branch};
 use super::error::{IcebergError, IcebergErrorKind, Result};
 use super::options::IcebergOptions;
 use super::warehouse::unique_bits;
-use added::{AddedFiles, LostFiles};
+use added::AddedFiles;
 use holdfast_common::backoff::{Backoff, jittered};
 use holdfast_common::{CheckpointId, JobId};
 use holdfast_dataflow::connector::Committable;
@@ -83,11 +85,55 @@ pub(super) fn commit(
     completed: CheckpointId,
     committables: &[Committable],
 ) -> Result<()> {
+    let all = committables
+        .iter()
+        .map(|committable| PreparedIcebergFiles::read(&committable.data));
+    let (mut logged, closed): (Vec<_>, Vec<_>) = all
+        .collect::<Result<Vec<_>>>()?
+        .into_iter()
+        .partition(|prepared| prepared.deferred.is_some());
+    let closed_logs: Vec<String> = closed
+        .iter()
+        .filter_map(|files| files.closed_log.clone())
+        .collect();
+    // First, because a replay of later rows would make these files look committed.
+    commit_files(options, completed, closed)?;
+    if logged.is_empty() && closed_logs.is_empty() {
+        return Ok(());
+    }
+    let table = catalog::open(options)?.load_existing()?;
+    if let Err(error) = table.files.delete_directories(&closed_logs) {
+        tracing::warn!(%error, "a committed row log stays in an Iceberg table's directory until the job restarts");
+    }
+    let uuid = table.metadata.uuid().to_string();
+    if logged
+        .iter()
+        .any(|rows| rows.table_uuid != uuid && !options.skips_lost(rows.checkpoint))
+    {
+        return Err(IcebergError::replaced(completed.0));
+    }
+    logged.retain(|prepared| {
+        let is_open = |rows: &deferred::DeferredRows| !closed_logs.contains(&rows.directory);
+        prepared.table_uuid == uuid && prepared.deferred.as_ref().is_some_and(is_open)
+    });
+    deferred::mark_complete(&table, &logged)
+}
+
+/// Whether the table has what a subtask has written up to the checkpoint of this committable.
+pub(super) fn is_committed(table: &LoadedTable, prepared: &PreparedIcebergFiles) -> Result<bool> {
+    let progress = CommitProgress::of(&table.metadata, &progress_key(prepared.job, &prepared.sink))?;
+    Ok(progress.has(prepared.subtask, prepared.checkpoint))
+}
+
+pub(super) fn commit_files(
+    options: &IcebergOptions,
+    completed: CheckpointId,
+    all: Vec<PreparedIcebergFiles>,
+) -> Result<()> {
     // Those of aborted checkpoints come along. Each needs a snapshot of its own, since an equality delete applies only to the
     // rows of earlier snapshots.
     let mut by_checkpoint: BTreeMap<(u64, String), Vec<PreparedIcebergFiles>> = BTreeMap::new();
-    for committable in committables {
-        let prepared = PreparedIcebergFiles::read(&committable.data)?;
+    for prepared in all {
         if !prepared.groups.is_empty() {
             let key = progress_key(prepared.job, &prepared.sink);
             by_checkpoint
@@ -113,10 +159,7 @@ pub(super) fn commit(
             checkpoint: *checkpoint,
             key,
             prepared,
-            lost: match options.skips_lost(*checkpoint) {
-                true => LostFiles::Skip,
-                false => LostFiles::Fail(completed.0),
-            },
+            lost: LostFiles::of(options, *checkpoint, completed.0),
         };
         base = Some(commit.run()?);
     }

@@ -4,6 +4,7 @@
 mod aws;
 mod expiry;
 mod files;
+mod interval;
 mod routine;
 
 use super::catalog::{self, LoadedTable};
@@ -266,5 +267,5 @@ fn the_stored_form_of_a_committable_stays_readable() {
         + r#""groups":[{"schema_id":0,"spec_id":0,"files":""}]}"#;
     let prepared = PreparedIcebergFiles::read(stored.as_bytes()).unwrap();
     assert_eq!(serde_json::to_string(&prepared).unwrap(), stored);
-    assert!(PreparedIcebergFiles::read(stored.replace(r#""v":1"#, r#""v":3"#).as_bytes()).is_err());
+    assert!(PreparedIcebergFiles::read(stored.replace(r#""v":1"#, r#""v":4"#).as_bytes()).is_err());
 }

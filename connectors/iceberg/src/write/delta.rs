@@ -2,7 +2,7 @@
 //!
 //! An upsert deletes the row of its key and adds its own. An *equality delete* names the key, and applies to the rows of earlier
 //! snapshots only. A row of the same checkpoint is therefore deleted by its *position*, which is remembered for each key until
-//! the checkpoint.
+//! the checkpoint. With a commit interval, all checkpoints of the interval count as one here.
 
 use super::file::{FILE_PATH_ID, OpenIcebergFile, POSITION_ID};
 use super::known_keys::KnownKeys;
@@ -344,6 +344,11 @@ impl DeltaWriter {
             self.groups.push(group);
         }
         Ok(())
+    }
+
+    /// Stores another file as those of the writer are stored.
+    pub(super) fn upload(&mut self, location: &str, content: Bytes) -> Result<()> {
+        (self.upload)(location, content)
     }
 
     /// Stores all files, and begins the next checkpoint.

@@ -8,12 +8,19 @@ mod layout;
 mod metrics;
 mod open;
 mod partition;
+mod replay;
+mod row_log;
 mod settings;
 
+pub(super) use replay::recover_row_logs;
+
 use super::catalog;
-use super::commit::{COMMITTABLE_VERSION, FIRST_VERSION, KeyBasis, PreparedIcebergFiles, progress_key};
+use super::commit::deferred::DeferredRows;
+use super::commit::{
+    COMMITTABLE_VERSION, FIRST_VERSION, KeyBasis, PreparedIcebergFiles, ROW_LOG_VERSION, progress_key,
+};
 use super::error::{IcebergError, Result};
-use super::options::IcebergOptions;
+use super::options::{COMMIT_INTERVAL, IcebergOptions};
 use super::warehouse::{Warehouse, unique_bits};
 use arrow::record_batch::RecordBatch;
 use backlog::IcebergBacklog;
@@ -23,19 +30,20 @@ use holdfast_common::CheckpointId;
 use holdfast_common::backoff::Backoff;
 use holdfast_common::features::{CONNECTOR_IDENTITY, ICEBERG_IDENTITY};
 use holdfast_dataflow::connector::{
-    Committable, ConnectorError, PrepareJob, Readiness, RowKind, SinkContext, SinkWriter,
+    Committable, ConnectorError, PrepareJob, Readiness, RowKind, SinkContext, SinkState, SinkWriter,
 };
 use holdfast_runtime::io_pool;
 use known_keys::KnownKeys;
 use open::TableOpener;
+use row_log::{BarrierAction, RowLog};
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError, mpsc};
 use std::time::Duration;
 use tokio::sync::mpsc::{UnboundedReceiver, UnboundedSender, unbounded_channel};
 
-/// With these a catalog or a store may be away for about a minute before the attempt fails.
+/// With these a catalog or a store may be away for more than a minute before the attempt fails.
 const RETRY_BACKOFF: Backoff = Backoff::from_millis(100, 5000);
-const RETRIES_MAX: u32 = 16;
+const RETRIES_MAX: u32 = 18;
 /// A writer follows changes of the table's columns, partitions and properties after a checkpoint, at most this often.
 const RELOAD_INTERVAL_MS: u64 = 30_000;
 
@@ -45,7 +53,7 @@ enum IcebergWork {
         kinds: Option<Vec<RowKind>>,
         bytes: usize,
     },
-    /// Close all files, and send what describes them.
+    /// Close the files or log their rows, and send the committable.
     Prepare(CheckpointId, mpsc::Sender<Vec<Committable>>),
 }
 
@@ -57,12 +65,17 @@ struct IcebergSubtask {
     failure: OnceLock<ConnectorError>,
     /// The writer is gone, so the task finishes what is queued without waiting for servers.
     is_closed: AtomicBool,
+    /// No later checkpoint would commit deferred rows.
+    has_input_ended: AtomicBool,
+    /// The [`RowLog::last`] of the checkpoint that was prepared last, in JSON. Empty if no rows are deferred.
+    state: Mutex<Vec<u8>>,
 }
 
 /// What only the task has.
 struct OpenIcebergTable {
     opener: TableOpener,
     writer: DeltaWriter,
+    row_log: Option<RowLog>,
     loaded_ms: u64,
 }
 
@@ -79,6 +92,8 @@ impl IcebergWriter {
             backlog: Mutex::default(),
             failure: OnceLock::new(),
             is_closed: AtomicBool::new(false),
+            has_input_ended: AtomicBool::new(false),
+            state: Mutex::default(),
         });
         let (queue, mut work) = unbounded_channel();
         let shared = subtask.clone();
@@ -127,6 +142,19 @@ impl SinkWriter for IcebergWriter {
         }
     }
 
+    fn watermark(&mut self, watermark_ms: i64) {
+        if watermark_ms == i64::MAX {
+            self.subtask.has_input_ended.store(true, Ordering::SeqCst);
+        }
+    }
+
+    fn state(&self) -> Option<SinkState> {
+        let subtask = self.subtask.clone();
+        let may_defer = subtask.context.feature_level >= CONNECTOR_IDENTITY
+            && subtask.options.commit_interval().is_some();
+        may_defer.then(|| -> SinkState { Box::new(move || subtask.state().clone()) })
+    }
+
     fn write(&mut self, rows: &RecordBatch) -> std::result::Result<(), ConnectorError> {
         self.send_rows(rows, None)
     }
@@ -173,6 +201,10 @@ impl IcebergSubtask {
         self.backlog.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
+    fn state(&self) -> MutexGuard<'_, Vec<u8>> {
+        self.state.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
     fn failure(&self) -> ConnectorError {
         let ended =
             || IcebergError::unavailable("the writer ended unexpectedly".to_owned()).about(&self.options);
@@ -205,6 +237,10 @@ impl IcebergSubtask {
     fn open(self: Arc<Self>) -> Result<OpenIcebergTable> {
         let mut opener = TableOpener::new(self.options.clone(), self.context.restored.as_ref())?;
         let (table, layout) = self.retry(|_| opener.open(&self.context))?;
+        if self.context.subtask == 0 {
+            self.commit_restored_rows(&layout.table_uuid)?;
+        }
+        let row_log = self.row_log();
         let may_stage = self.has_current_version();
         // Release 0.3.0 would commit without checking the key basis.
         let known_keys = KnownKeys::of_table(&self.options, &table, &layout).filter(|_| may_stage);
@@ -232,6 +268,7 @@ impl IcebergSubtask {
         Ok(OpenIcebergTable {
             opener,
             writer: DeltaWriter::new(layout, known_keys, name, may_stage, Box::new(upload))?,
+            row_log,
             loaded_ms,
         })
     }
@@ -281,6 +318,9 @@ impl IcebergSubtask {
             IcebergWork::Rows { rows, kinds, bytes } => {
                 let began_us = self.context.clock.now_us();
                 table.writer.write(rows, kinds.as_deref())?;
+                if let Some(log) = &mut table.row_log {
+                    log.append(rows, kinds.as_deref(), self.context.clock.now_ms())?;
+                }
                 let took = Duration::from_micros(self.context.clock.now_us().saturating_sub(began_us));
                 let was_full = self.backlog().on_written(rows.num_rows(), *bytes, took);
                 if was_full {
@@ -288,41 +328,133 @@ impl IcebergSubtask {
                 }
             }
             IcebergWork::Prepare(checkpoint, sender) => {
-                let is_first = self.context.subtask == 0;
-                let is_current = self.has_current_version();
-                let prepared = PreparedIcebergFiles {
-                    v: if is_current {
-                        COMMITTABLE_VERSION
-                    } else {
-                        FIRST_VERSION
-                    },
-                    job: self.context.job,
-                    sink: self.context.uid.clone(),
-                    subtask: self.context.subtask,
-                    checkpoint: checkpoint.0,
-                    table_uuid: table.writer.layout.table_uuid.clone(),
-                    groups: table.writer.finish()?,
-                    binding: (is_first && is_current).then(|| table.opener.binding()),
-                    key_basis: self.key_basis(&table.writer),
-                    prepared_ms: (self.context.feature_level >= CONNECTOR_IDENTITY)
-                        .then(|| self.context.clock.now_ms()),
+                let has_input_ended = self.has_input_ended.load(Ordering::SeqCst);
+                let action = match &mut table.row_log {
+                    Some(log) => log.on_barrier(self.context.clock.now_ms(), has_input_ended)?,
+                    None => BarrierAction::Close,
                 };
+                let is_closed = matches!(action, BarrierAction::Close);
+                let prepared = self.prepare(table, *checkpoint, action)?;
+                if let Some(last) = table.row_log.as_ref().map(|log| &log.last) {
+                    let state = last.as_ref().map(serde_json::to_vec).transpose()?;
+                    *self.state() = state.unwrap_or_default();
+                }
                 let committable = Committable {
                     checkpoint: *checkpoint,
                     subtask: prepared.subtask,
                     deadline: None,
                     data: serde_json::to_vec(&prepared)?,
                 };
-                let has_files = !prepared.groups.is_empty();
-                let is_needed = has_files || prepared.binding.is_some();
+                let has_rows = !prepared.groups.is_empty() || prepared.deferred.is_some();
+                let is_needed = has_rows || prepared.binding.is_some();
                 // The receiver is gone if the attempt is.
                 let _ = sender.send(is_needed.then_some(committable).into_iter().collect());
                 // The first subtask reports on the table's history, also while it has no rows.
-                if has_files || is_first {
+                if is_closed && (has_rows || prepared.subtask == 0) {
                     self.reload(table)?;
                 }
             }
         }
         Ok(())
+    }
+
+    fn prepare(
+        &self,
+        table: &mut OpenIcebergTable,
+        checkpoint: CheckpointId,
+        action: BarrierAction,
+    ) -> Result<PreparedIcebergFiles> {
+        let context = &self.context;
+        let is_current = self.has_current_version();
+        let mut prepared = PreparedIcebergFiles {
+            v: match is_current {
+                _ if table.row_log.is_some() => ROW_LOG_VERSION,
+                true => COMMITTABLE_VERSION,
+                false => FIRST_VERSION,
+            },
+            job: context.job,
+            sink: context.uid.clone(),
+            subtask: context.subtask,
+            checkpoint: checkpoint.0,
+            table_uuid: table.writer.layout.table_uuid.clone(),
+            groups: Vec::new(),
+            binding: (context.subtask == 0 && is_current).then(|| table.opener.binding()),
+            key_basis: None,
+            prepared_ms: (context.feature_level >= CONNECTOR_IDENTITY).then(|| context.clock.now_ms()),
+            deferred: None,
+            closed_log: None,
+        };
+        match (action, &mut table.row_log) {
+            (BarrierAction::Keep, _) => {}
+            (BarrierAction::Log(part), Some(log)) => {
+                let layout = &table.writer.layout;
+                let earlier = log.last.take().and_then(|last| last.deferred);
+                let mut rows = earlier.unwrap_or_else(|| DeferredRows {
+                    directory: DeferredRows::new_directory(
+                        &layout.settings.metadata_directory,
+                        context.job,
+                        context.attempt,
+                        context.subtask,
+                    ),
+                    parts: 0,
+                    columns: table.opener.binding().columns,
+                    key: match layout.upserts {
+                        Some(_) => self.options.spec.primary_key.clone(),
+                        None => Vec::new(),
+                    },
+                    branch: catalog::branch(&self.options).to_owned(),
+                });
+                rows.parts += 1;
+                table.writer.upload(&rows.part(rows.parts), part)?;
+                prepared.deferred = Some(rows);
+                log.last = Some(prepared.clone());
+            }
+            (_, log) => {
+                prepared.groups = table.writer.finish()?;
+                prepared.key_basis = self.key_basis(&table.writer);
+                let logged = log.as_mut().and_then(|log| log.last.take()?.deferred);
+                prepared.closed_log = logged.map(|rows| rows.directory);
+            }
+        }
+        Ok(prepared)
+    }
+
+    /// `None` if every checkpoint is committed.
+    fn row_log(&self) -> Option<RowLog> {
+        let interval = self.options.commit_interval()?;
+        if self.context.feature_level < CONNECTOR_IDENTITY {
+            let what =
+                format!("Iceberg subtasks that commit each checkpoint in spite of '{COMMIT_INTERVAL}'");
+            let advice =
+                format!("it needs feature level {CONNECTOR_IDENTITY}: run `holdfast features enable`");
+            self.context.warnings.report(&what, 1, || advice);
+            return None;
+        }
+        let interval_ms = u64::try_from(interval.as_millis()).unwrap_or(u64::MAX);
+        Some(RowLog::new(interval_ms, self.options.spec.schema.clone()))
+    }
+
+    /// Commits the rows that the restored checkpoint has deferred, before any later ones. A job's own recovery has usually done
+    /// that, but not for a savepoint of another job, and it cannot notice a log that is gone.
+    fn commit_restored_rows(&self, table_uuid: &str) -> Result<()> {
+        let states = self
+            .context
+            .restored
+            .iter()
+            .flat_map(|restored| restored.states.iter());
+        let logged = states
+            .filter(|state| !state.is_empty())
+            .map(|state| PreparedIcebergFiles::read(state));
+        let logged = logged.collect::<Result<Vec<_>>>()?;
+        let of_other_table = logged.iter().filter(|rows| rows.table_uuid != table_uuid);
+        self.context.warnings.report(
+            "Iceberg subtasks whose restored state has deferred rows for another table",
+            of_other_table.count() as u64,
+            || {
+                "that table has the rows if the former job was running when it was stopped or updated"
+                    .to_owned()
+            },
+        );
+        self.retry(|_| replay::commit_row_logs(&self.options, &logged))
     }
 }

@@ -86,10 +86,7 @@ impl TableOpener {
             table = catalog.load_existing()?;
             layout = self.layout(&table, context)?;
         }
-        let missing = || {
-            IcebergError::unavailable("the catalog has not kept the partition spec for deletes".to_owned())
-        };
-        let layout = layout.ok_or_else(missing)?;
+        let layout = layout.ok_or_else(IcebergError::missing_global_spec)?;
         if context.subtask == 0 {
             report_history(&options, &table, &context.warnings);
         }
