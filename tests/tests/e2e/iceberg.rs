@@ -364,6 +364,60 @@ fn iceberg_tables_in_a_folder_get_each_row_once_through_worker_kills() -> Result
 }
 
 #[test]
+#[ignore = "needs the feature iceberg, and Java"]
+fn iceberg_tables_with_a_commit_interval_stay_exact_through_a_kill_a_stop_and_a_cancellation() -> Result<()> {
+    let cluster = start("iceberg-interval")?;
+    let lake = Lake::in_folder(&cluster);
+    let mut numbers = NumberFiles::new(&cluster, 100)?;
+    let mut peer = Peer::start(&lake, "hadoop")?;
+    // No interval ends during the test.
+    let interval = "WITH ('sink.commit-interval' = '36500 d')";
+    let script = format!(
+        "{} {} CREATE DATABASE IF NOT EXISTS lake.db;
+         CREATE TABLE IF NOT EXISTS lake.db.events (id BIGINT) {interval};
+         CREATE TABLE IF NOT EXISTS lake.db.latest (part BIGINT, id BIGINT, PRIMARY KEY (part) NOT ENFORCED) {interval};
+         EXECUTE STATEMENT SET BEGIN INSERT INTO lake.db.events SELECT * FROM numbers;
+             INSERT INTO lake.db.latest SELECT MOD(id, 10), MAX(id) FROM numbers GROUP BY MOD(id, 10); END;",
+        lake.sql("hadoop"),
+        numbers.sql()
+    );
+    let add_twice = |job: &JobId, numbers: &mut NumberFiles| -> Result<()> {
+        for _ in 0..2 {
+            numbers.add()?;
+            cluster.wait_checkpoints(job, 2)?;
+        }
+        Ok(())
+    };
+    let first = cluster.submit_running(&script)?;
+    add_twice(&first, &mut numbers)?;
+    ensure!(peer.snapshots("db.events")?.is_empty());
+    kill_worker(&cluster, &first, &mut numbers)?;
+    add_twice(&first, &mut numbers)?;
+    let stop = cluster.operate(&first, "stop", "{}")?;
+    cluster.wait_state(&first, "FINISHED", LATER)?;
+    let savepoint = stop["location"]
+        .as_str()
+        .context("the savepoint has no location")?;
+    let second = cluster.submit_running(&format!(
+        "SET 'execution.state-recovery.path' = '{savepoint}'; {script}"
+    ))?;
+    add_twice(&second, &mut numbers)?;
+    cluster.cancel(&second)?;
+    cluster.wait_state(&second, "CANCELED", LATER)?;
+    let rows = numbers.rows;
+    peer.expect_rows("db.events", 1..=rows)?;
+    peer.expect_rows(
+        "db.latest",
+        (rows - 9..=rows).map(|id| format!("{}|{id}", id % 10)),
+    )?;
+    // Each of the two subtasks adds one when an attempt ends.
+    let attempts = 2 + cluster.job(&first)?.restarts as usize;
+    let snapshots = peer.snapshots("db.events")?;
+    ensure!(snapshots.len() <= 2 * attempts, "{snapshots:?}");
+    Ok(())
+}
+
+#[test]
 #[ignore = "needs the feature iceberg, Java and an S3 server"]
 fn iceberg_upserts_stay_exact_beside_another_writer_while_a_worker_and_the_catalog_die() -> Result<()> {
     const FOREIGN: u64 = 1_000_000;

@@ -10,7 +10,7 @@ use super::retention::{EXPIRY_PREFIX, HistoryEntry, SnapshotExpiry};
 use super::update_table;
 use crate::catalog::{IcebergCatalog, LoadedTable, branch, now_ms};
 use crate::error::Result;
-use crate::options::IcebergOptions;
+use crate::options::{COMMIT_INTERVAL, IcebergOptions};
 use holdfast_dataflow::warnings::{LONG_HISTORY, Warnings};
 use iceberg::TableUpdate;
 use iceberg::spec::{Manifest, ManifestFile, SnapshotRef, SnapshotReference};
@@ -278,7 +278,7 @@ pub(crate) fn report_history(options: &IcebergOptions, table: &LoadedTable, warn
         format!(
             "the history of the Iceberg table '{name}' keeps growing; expire its snapshots with '{EXPIRY_PREFIX}enabled' = \
              'true' and a short '{EXPIRY_PREFIX}max-snapshot-age-seconds', or from another engine, and raise \
-             execution.checkpointing.interval"
+             execution.checkpointing.interval or '{COMMIT_INTERVAL}'"
         )
     });
 }

@@ -7,14 +7,15 @@ use anyhow::{Context, Result, ensure};
 use bytes::Bytes;
 use holdfast_common::config::Configuration;
 use holdfast_common::{ClusterId, layout};
-use holdfast_storage::{SnapshotStore, StorageError};
+use holdfast_storage::object_store::{ObjectStoreExt, WriteMultipart};
+use holdfast_storage::{ObjectLocation, SnapshotStore, StorageError};
 use serde_json::json;
 use std::time::Duration;
 use test_kit::azure::{self, Container};
 use test_kit::binary::{self, Said};
 use test_kit::cluster::{Cluster, Options};
 use test_kit::google::{BucketFault, GoogleBucket, SERVICE_ACCOUNT};
-use test_kit::hdfs::{HdfsDirectory, HdfsServer};
+use test_kit::hdfs::{HdfsDirectory, HdfsServer, datanodes};
 use test_kit::s3::Bucket;
 use test_kit::store::Store;
 use test_kit::wait::{self, SOON};
@@ -275,6 +276,44 @@ fn hdfs_is_used_through_safe_mode_and_the_loss_of_a_namenode() -> Result<()> {
     let third = wait::until("a write after the crash", SOON, || Ok(Some(put("third")?)))?;
     for object in [first, second, third] {
         wait::until("a read", SOON, || Ok(Some(runtime.block_on(store.get(&object))?)))?;
+    }
+    Ok(())
+}
+
+#[test]
+#[ignore = "needs HDFS"]
+fn hdfs_is_used_without_one_of_three_or_five_datanodes() -> Result<()> {
+    for count in ["3", "5"] {
+        let server = HdfsServer::start(&datanodes(count))?;
+        let directory = server.directory()?;
+        let config = Configuration::from_pairs(directory.settings())?;
+        let store = SnapshotStore::open(&directory.url(""), &config)?;
+        let location = ObjectLocation::open(store.url(), store.settings())?;
+        let content = |length: usize| Bytes::from_iter((0..length).map(|at| (at % 251) as u8));
+        let runtime = Runtime::new()?;
+        let mut objects = vec![runtime.block_on(store.put_new("before", content(10)))?];
+        server.stop_datanode()?;
+        // The larger ones have several blocks of the default size.
+        for length in (0..20).chain([9 << 20]) {
+            objects.push(runtime.block_on(store.put_new(&format!("put-{length}"), content(length)))?);
+        }
+        for length in [10, 25 << 20] {
+            let (name, body) = (format!("upload-{length}"), content(length));
+            runtime.block_on(async {
+                let mut upload =
+                    WriteMultipart::new(location.store.put_multipart(&location.join(&name)?).await?);
+                upload.write(&body);
+                upload.finish().await.map_err(anyhow::Error::from)
+            })?;
+            objects.push(holdfast_storage::object_ref(&name, &body));
+        }
+        for object in &objects {
+            runtime.block_on(store.get(object))?;
+            ensure!(server.replication(&format!("{}/{}", directory.path, object.path))? == 3);
+        }
+        wait::until_true("the deletion of the failed tries", SOON, || {
+            Ok(directory.list("")?.len() == objects.len())
+        })?;
     }
     Ok(())
 }
