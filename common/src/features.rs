@@ -59,6 +59,7 @@
 //! | 5 | checkpoints identify directories and partitions, and positions say when they were read ([`CONNECTOR_IDENTITY`]) |
 //! | 5 | sources apply the truncate events of change formats ([`TRUNCATE_EVENTS`]) |
 //! | 5 | a new cluster waits for its recovery ([`RECOVERY_WAIT`]); the log has the clean-up of ended jobs ([`ENDED_JOBS`]) |
+//! | 5 | file sinks stage rows for their rolling intervals and compaction; commits have a scope ([`ROLLING_FILES`]) |
 
 /// The level of this build. Raised by one whenever a release writes what its predecessor does not understand.
 pub const FEATURE_LEVEL: u32 = 5;
@@ -262,6 +263,9 @@ pub const RECOVERY_WAIT: u32 = 5;
 
 /// From this level on the log has the summary of an ended job and the end of its clean-up, and can discard its checkpoints.
 pub const ENDED_JOBS: u32 = 5;
+/// In jobs that are planned from this level on, a file sink's rolling intervals and `auto-compaction` take effect. The leader
+/// also tells sinks which checkpoints a job can still restore.
+pub const ROLLING_FILES: u32 = 5;
 
 /// From this level on the leader puts the events of the failover timeline into the log.
 pub const TIMELINE: u32 = 2;

@@ -100,7 +100,7 @@ fn an_option_without_effect_gets_a_warning_with_the_reason() {
         (
             "filesystem",
             "sink.rolling-policy.check-interval=1",
-            "the option 'sink.rolling-policy.check-interval' has no effect, because every checkpoint closes the open files",
+            "the option 'sink.rolling-policy.check-interval' has no effect without a rollover or inactivity interval",
         ),
         (
             "filesystem",

@@ -14,9 +14,9 @@ use holdfast_common::{AttemptId, CheckpointId, JobId};
 use holdfast_dataflow::catalog::{CatalogRequest, CatalogResponse};
 use holdfast_dataflow::compatibility::SourceEdits;
 use holdfast_dataflow::connector::{
-    Cells, Committable, ConnectorError, ConnectorRegistry, Lookup, LookupContext, LookupResult, PrepareJob,
-    Readiness, RowKind, Sink, SinkContext, SinkProperties, SinkWriter, Source, SourceContext, SourceLag,
-    SourcePoll, SourceProperties, SourceReader, SplitDemand, SplitState,
+    Cells, CommitScope, Committable, ConnectorError, ConnectorRegistry, Lookup, LookupContext, LookupResult,
+    PrepareJob, Readiness, RowKind, Sink, SinkContext, SinkProperties, SinkWriter, Source, SourceContext,
+    SourceLag, SourcePoll, SourceProperties, SourceReader, SplitDemand, SplitState,
 };
 use holdfast_dataflow::descriptor::ConnectorDescriptor;
 use holdfast_dataflow::graph::TableSpec;
@@ -405,6 +405,19 @@ impl Sink for Deferred<Arc<dyn Sink>> {
             return Ok(());
         }
         self.run(|table| self.connectors.sink(table)?.recover(job, attempt, restored))
+            .map(drop)
+    }
+
+    fn commit_in(&self, scope: &CommitScope, committables: &[Committable]) -> ConnectorResult<()> {
+        self.run(|table| self.connectors.sink(table)?.commit_in(scope, committables))
+            .map(drop)
+    }
+
+    fn conclude(&self, scope: &CommitScope) -> ConnectorResult<()> {
+        if !self.properties().commits {
+            return Ok(());
+        }
+        self.run(|table| self.connectors.sink(table)?.conclude(scope))
             .map(drop)
     }
 

@@ -465,6 +465,43 @@ pub enum SinkPace {
     Uploads,
 }
 
+/// What the leader knows about a commit, beside its committables.
+#[derive(Debug, Clone, Default)]
+pub struct CommitScope {
+    /// The job.
+    pub job: JobId,
+    /// On whose behalf it commits or recovers.
+    pub attempt: AttemptId,
+    /// The checkpoint; `None` when the job starts from nothing.
+    pub checkpoint: Option<CheckpointId>,
+    /// Tasks start from the checkpoint next, or the job has ended without reaching the end of its input.
+    pub recovers: bool,
+    /// No later checkpoint has completed, so a recovery has no committed output to undo.
+    pub is_newest: bool,
+    /// No attempt follows.
+    pub is_last: bool,
+    /// Another job or script may continue from the checkpoint, so no committed row may stay hidden.
+    pub publishes_all: bool,
+    /// The checkpoints to which the job can still fall back.
+    pub retained: Vec<CheckpointId>,
+    /// Until its first own checkpoint: the jobs whose state it continues.
+    pub ancestors: Vec<JobId>,
+}
+
+impl CommitScope {
+    /// That of [`Sink::recover`], which knows nothing else.
+    #[must_use]
+    pub fn of_recovery(job: JobId, attempt: AttemptId, restored: Option<CheckpointId>) -> Self {
+        Self {
+            job,
+            attempt,
+            checkpoint: restored,
+            recovers: true,
+            ..Self::default()
+        }
+    }
+}
+
 /// A checked sink table.
 pub trait Sink: Send + Sync {
     /// What the planner and the runtime must know of the table. It does no IO.
@@ -496,6 +533,26 @@ pub trait Sink: Send + Sync {
         attempt: AttemptId,
         restored: Option<CheckpointId>,
     ) -> Result<(), ConnectorError>;
+
+    /// [`Self::commit`] as the runtime calls it. A sink that keeps committed rows hidden for a while needs the scope.
+    ///
+    /// # Errors
+    /// As [`Self::commit`].
+    fn commit_in(&self, scope: &CommitScope, committables: &[Committable]) -> Result<(), ConnectorError> {
+        self.commit(scope.checkpoint.unwrap_or_default(), committables)
+    }
+
+    /// Called after all sinks have committed the checkpoint, if the scope recovers or is the job's last. It includes
+    /// [`Self::recover`].
+    ///
+    /// # Errors
+    /// As [`Self::recover`].
+    fn conclude(&self, scope: &CommitScope) -> Result<(), ConnectorError> {
+        match scope.recovers {
+            true => self.recover(scope.job, scope.attempt, scope.checkpoint),
+            false => Ok(()),
+        }
+    }
 
     /// Deletes all rows of the table, to which the job has `written` rows and is not writing now. May block.
     ///

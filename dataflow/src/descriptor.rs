@@ -38,6 +38,8 @@ pub struct ConnectorDescriptor {
     pub has_constraints: bool,
     /// What to do when an updating query writes to an append-only table of this connector.
     pub append_only_advice: Option<&'static str>,
+    /// Options with which a sink's rows become visible later than their checkpoint, and the notice that says when.
+    pub delaying_options: Option<(&'static [&'static str], &'static str)>,
     /// The options that name a table's data. Server addresses are not among them.
     pub location_options: &'static [LocationOption],
     /// The option with a URL whose path is the database that those names are relative to.
@@ -134,6 +136,7 @@ impl ConnectorDescriptor {
             truncates: false,
             has_constraints: false,
             append_only_advice: None,
+            delaying_options: None,
             location_options: &[],
             database_option: None,
             split_options: &[],

@@ -161,6 +161,8 @@ pub struct TableSpec {
     pub lengths: BTreeMap<String, u64>,
     /// The table that takes the records which this one rejects ([`crate::dead_letter`]).
     pub dead_letter: Option<Arc<TableSpec>>,
+    /// For a sink: the plan's level lets its options keep committed rows hidden ([`holdfast_common::features::ROLLING_FILES`]).
+    pub may_stage_rows: bool,
     /// For a sink: the job's `table.local-time-zone`.
     pub zone: crate::zone::Zone,
     /// For a sink: a digest of the filters that its INSERT has after a stateful operator, and that the planner may have pushed
@@ -201,6 +203,7 @@ impl Default for TableSpec {
             lengths: BTreeMap::new(),
             dead_letter: None,
             leftover: None,
+            may_stage_rows: true,
             zone: crate::zone::Zone::UTC,
             late_filters: String::new(),
         }

@@ -22,6 +22,10 @@ pub const WARNING_EXAMPLE_CHARS_MAX: usize = 600;
 /// The warning by which a sink reports a table's long history, with [`Warnings::set`]. The leader lists it as a problem.
 pub const LONG_HISTORY: &str = "snapshots that every commit to a table has to rewrite";
 
+/// The warning by which a sink reports that its files will become too many, with [`Warnings::set`]. The leader lists it as a
+/// problem.
+pub const SMALL_FILES: &str = "small files that a sink has written since the job's last restart";
+
 /// The warning of a restore, a fallback or a rollback that cannot delete all keys which an upsert table has got since.
 pub const KEPT_KEYS: &str = "subtasks whose table may keep keys that were written after the restored state";
 

@@ -41,6 +41,20 @@ impl PlanWarning {
         Self::new(pos.unwrap_or(table.with_pos), option.to_string())
     }
 
+    /// When the rows of a sink table become visible, if that is later than their checkpoint.
+    pub(crate) fn of_delayed_rows(table: &CatalogTable, registry: &dyn ConnectorRegistry) -> Option<Self> {
+        let spec = Some(&table.spec).filter(|spec| spec.may_stage_rows)?;
+        let mut descriptors = registry.descriptors().into_iter();
+        let descriptor = descriptors.find(|descriptor| descriptor.identifier == spec.connector)?;
+        let (keys, notice) = descriptor.delaying_options?;
+        let key = keys.iter().find(|key| spec.options.contains_key(**key))?;
+        let pos = table.option_pos.get(*key).copied();
+        Some(Self::new(
+            pos.unwrap_or(table.with_pos),
+            format!("with '{key}', {notice}"),
+        ))
+    }
+
     /// One for each option of a table that has no effect.
     pub(crate) fn of_options(table: &CatalogTable, registry: &dyn ConnectorRegistry) -> Vec<Self> {
         let options = registry.ineffective_options(&table.spec);

@@ -2,8 +2,8 @@
 //!
 //! A source without `source.monitor-interval` reads the files that exist when the job first starts, and ends.
 //!
-//! A sink rolls its files at every checkpoint, so `rollover-interval` has no effect, and renames them once the checkpoint is
-//! complete. One worker commits for all subtasks, so **workers on several machines need a shared directory** or a
+//! A sink closes its files at every checkpoint. Once that is complete, it renames them, or stages them to be merged if the table
+//! has a rolling interval or `auto-compaction`. One worker commits for all subtasks, so **workers on several machines need a shared directory** or a
 //! store. Sources need one too: any worker may have to read any file.
 
 mod factory;
@@ -11,6 +11,7 @@ mod option_tables;
 mod options;
 mod partition;
 mod path;
+mod rolling_policy;
 mod sink;
 mod source;
 

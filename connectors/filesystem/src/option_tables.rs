@@ -20,11 +20,18 @@ pub(crate) const FILES: OptionTable = option_table! { "filesystem":
     Used ["source.path.regex-pattern"] = "None",
         "The source reads only files whose whole path matches this regular expression.";
     Used ["sink.rolling-policy.file-size"] = "`128 mb`", "The size at which the sink starts a new file";
-    Ignored ["sink.rolling-policy.rollover-interval", "sink.rolling-policy.check-interval",
-        "sink.rolling-policy.inactivity-interval"], "Ignored, because every checkpoint closes the open files";
-    Ignored ["auto-compaction", "compaction.file-size", "compaction.parallelism", "sink.shuffle-by-partition.enable",
-        "source.report-statistics"],
-        "Ignored. Files are not compacted. For fewer files, use a longer checkpoint interval or a lower parallelism.";
+    Used ["sink.rolling-policy.rollover-interval"] = "None",
+        "A file [stays open](#fewer-larger-files) for this long after its first checkpoint. It is `30 min` if only the next \
+        option is set.";
+    Used ["sink.rolling-policy.inactivity-interval"] = "None",
+        "A file stays open for this long after its last rows. It is `30 min` if only the previous option is set.";
+    Used ["sink.rolling-policy.check-interval"] = "Each checkpoint", "How often the sink checks these two intervals";
+    Used ["auto-compaction"] = "`false`", "Whether all subtasks share one file in each partition";
+    Used ["compaction.file-size"] = "`sink.rolling-policy.file-size`", "The size of a shared file",
+        needs ["auto-compaction"] = ["true"];
+    Ignored ["compaction.parallelism"], "Ignored, because the worker that commits merges the files";
+    Ignored ["sink.shuffle-by-partition.enable"], "Ignored. For one file in each partition, set `auto-compaction`.";
+    Ignored ["source.report-statistics"], "Ignored, because the planner uses no statistics";
 };
 
 pub(crate) const PARTITIONS: OptionTable = option_table! { "filesystem-partitions":

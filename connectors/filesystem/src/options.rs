@@ -3,6 +3,7 @@
 
 use super::partition::PartitionColumns;
 use crate::OPTION_TABLES;
+use crate::rolling_policy::RollingPolicy;
 use arrow::datatypes::{Fields, Schema, SchemaRef};
 use holdfast_common::config::MemorySize;
 use holdfast_dataflow::connector::ConnectorError;
@@ -27,6 +28,8 @@ pub(super) struct TableOptions {
     pub(super) pattern: Option<Regex>,
     /// Size at which a sink begins another file.
     pub(super) roll_bytes: u64,
+    /// `None` if each checkpoint publishes a sink's files as they are.
+    pub(super) rolling: Option<RollingPolicy>,
 }
 
 impl TableOptions {
@@ -51,18 +54,13 @@ impl TableOptions {
             .collect();
         let stored_schema = Arc::new(Schema::new(fields));
         let format = FileCodec::new(&options, &stored_schema)?;
-        // Flink closes files by time so that their rows do not wait too long for the checkpoint that shows them. Here every
-        // checkpoint closes all files: no row waits longer than it would there, whatever these three say.
-        interval(&options, "sink.rolling-policy.rollover-interval")?;
-        interval(&options, "sink.rolling-policy.check-interval")?;
-        interval(&options, "sink.rolling-policy.inactivity-interval")?;
-        // These change how many files Flink makes and how it plans, never the rows.
+        // These change how Flink plans, never the rows.
         options.flag("sink.shuffle-by-partition.enable")?;
-        options.flag("auto-compaction")?;
-        options.value::<MemorySize>("compaction.file-size")?;
         options.value::<u32>("compaction.parallelism")?;
         options.choice("source.report-statistics", &["ALL", "NONE"])?;
         let roll: Option<MemorySize> = options.value("sink.rolling-policy.file-size")?;
+        // Flink's default.
+        let roll_bytes = roll.map_or(128 << 20, |size| size.0.max(1));
         let checked = Self {
             format,
             partitioning: PartitionColumns::new(table, &options)?,
@@ -70,14 +68,14 @@ impl TableOptions {
             stored_schema,
             monitor: interval(&options, "source.monitor-interval")?,
             pattern: pattern(&options)?,
-            // Flink's default.
-            roll_bytes: roll.map_or(128 << 20, |size| size.0.max(1)),
+            roll_bytes,
+            rolling: RollingPolicy::new(&options, roll_bytes)?.filter(|_| table.may_stage_rows),
         };
         Ok((options, checked))
     }
 }
 
-fn interval(options: &Options<'_>, key: &str) -> Result<Option<Duration>, ConnectorError> {
+pub(super) fn interval(options: &Options<'_>, key: &str) -> Result<Option<Duration>, ConnectorError> {
     let interval: Option<Duration> = options.value(key)?;
     if interval.is_some_and(|i| i < Duration::from_millis(1)) {
         return Err(options.invalid(key, "must be at least 1 ms"));

@@ -77,6 +77,7 @@ pub(crate) fn bind(catalog: &Catalog, def: &CreateTable, name: String, pos: Pos)
         partitioned_by: columns::indexes_of(&physical, &partitions),
         metadata,
         schema: physical,
+        may_stage_rows: catalog.level().reached(holdfast_common::features::ROLLING_FILES),
         ..TableSpec::default()
     };
     let mut table = CatalogTable {

@@ -126,6 +126,8 @@ impl BoundJob {
     /// tells. Its errors are reported when it is planned.
     pub(super) fn warnings(self, registry: &dyn ConnectorRegistry) -> Vec<PlanWarning> {
         let mut warnings = self.option_warnings(registry, |_| true);
+        let sinks = self.inserts.iter().map(|insert| &insert.table);
+        warnings.extend(sinks.filter_map(|table| PlanWarning::of_delayed_rows(table, registry)));
         // The optimizer may still find a key.
         let may_lack_key = |insert: &BoundInsert| !lower::keyless_joins::warnings(&insert.plan).is_empty();
         let hints_ttl = |insert: &BoundInsert| {

@@ -9,10 +9,10 @@ use crate::services::WorkerServices;
 use holdfast_common::inject::{self, points};
 use holdfast_common::{AttemptId, CheckpointId, JobId};
 use holdfast_dataflow::connector::{
-    Committable, ConnectorError, ConnectorErrorKind, ConnectorRegistry, Sink,
+    CommitScope, Committable, ConnectorError, ConnectorErrorKind, ConnectorRegistry, Sink,
 };
 use holdfast_dataflow::graph::JobGraph;
-use holdfast_proto::control::{Commit, CommitFailed, TransactionLoss};
+use holdfast_proto::control::{self, Commit, CommitFailed, TransactionLoss};
 use holdfast_proto::snapshot::{OutputDirectory, SinkCommittables};
 use holdfast_storage::output_directory::JobDirectory;
 use std::collections::BTreeMap;
@@ -43,6 +43,25 @@ pub struct CommitWork {
     pub output_kept_through: Option<CheckpointId>,
     /// Whether a loss of all transactions of the first sink ends the commit, so that the checkpoint can be discarded.
     pub stops_at_loss: bool,
+    /// What else the leader knows. A leader of an earlier feature level sends nothing.
+    pub scope: control::CommitScope,
+}
+
+impl CommitWork {
+    fn sink_scope(&self) -> CommitScope {
+        let ancestors = self.scope.ancestors.iter();
+        CommitScope {
+            job: self.job,
+            attempt: self.attempt,
+            checkpoint: self.checkpoint,
+            recovers: self.recover,
+            is_newest: self.scope.is_newest,
+            is_last: self.scope.is_last,
+            publishes_all: self.scope.publishes_all || self.scope.is_last,
+            retained: self.scope.retained.iter().copied().map(CheckpointId).collect(),
+            ancestors: ancestors.filter_map(|id| JobId::from_bytes(id).ok()).collect(),
+        }
+    }
 }
 
 /// Why a commit failed.
@@ -163,7 +182,9 @@ async fn commit_slice(
         recover: id.recover,
         output_kept_through: Some(CheckpointId(command.output_kept_through)).filter(|id| id.0 > 0),
         stops_at_loss: command.reports_loss && id.slice == 0,
+        scope: command.scope.unwrap_or_default(),
     };
+    let scope = work.sink_scope();
     commit(Arc::clone(&graph), Arc::clone(registry), work).await?;
     // After the commit: recovery discards what is prepared.
     if !command.replaced_sql.is_empty()
@@ -171,8 +192,7 @@ async fn commit_slice(
             .plan_job(&command.replaced_sql, &command.replaced_config)
             .await
     {
-        let restored = (id.job, id.attempt, checkpoint);
-        recover_replaced(&replaced.graph, &graph, Arc::clone(registry), restored).await;
+        recover_replaced(&replaced.graph, &graph, Arc::clone(registry), &scope).await;
     }
     // After the sinks: a job that continues from the offsets skips the records before them.
     match &command.last_checkpoint {
@@ -200,8 +220,9 @@ async fn recover_replaced(
     replaced: &JobGraph,
     graph: &JobGraph,
     registry: Arc<dyn ConnectorRegistry>,
-    (job, attempt, restored): (JobId, AttemptId, Option<CheckpointId>),
+    scope: &CommitScope,
 ) {
+    let job = scope.job;
     for (_, table) in replaced.sinks() {
         if graph
             .sinks()
@@ -210,8 +231,8 @@ async fn recover_replaced(
             continue;
         }
         let (registry, owned) = (Arc::clone(&registry), table.clone());
-        let recovery =
-            holdfast_runtime::blocking(move || registry.sink(&owned)?.recover(job, attempt, restored));
+        let scope = scope.clone();
+        let recovery = holdfast_runtime::blocking(move || registry.sink(&owned)?.conclude(&scope));
         let reason = match tokio::time::timeout(REPLACED_DEADLINE, recovery).await {
             Ok(Ok(Ok(()))) => continue,
             Ok(Ok(Err(error))) => error.to_string(),
@@ -257,12 +278,13 @@ fn commit_blocking(
             .get(&listed.uid)
             .is_none_or(|(_, sink)| !sink.properties().has_commit_deadline)
     });
+    let scope = work.sink_scope();
     let mut conflict = None;
     for (index, listed) in in_order.into_iter().enumerate() {
         let Some((name, sink)) = sinks.get(listed.uid.as_str()) else {
             return Err(CommitError::UnknownSink(listed.uid.clone()));
         };
-        match sink.commit(work.checkpoint.unwrap_or_default(), &from_record(listed)) {
+        match sink.commit_in(&scope, &from_record(listed)) {
             // It would not go away, and what the other sinks have to commit would be lost with it.
             Err(error) if error.kind == ConnectorErrorKind::Conflict => {
                 conflict.get_or_insert_with(|| failed(name, error));
@@ -283,12 +305,17 @@ fn commit_blocking(
     conflict.map_or(Ok(()), Err)?;
     if work.recover {
         crash_point(points::WORKER_RECOVER)?;
+    }
+    if work.recover || work.removes_markers {
         for (name, sink) in sinks.values() {
             let kept = work
                 .output_kept_through
                 .filter(|_| !sink.properties().retracts_output);
-            sink.recover(work.job, work.attempt, work.checkpoint.max(kept))
-                .map_err(|e| failed(name, e))?;
+            let scope = CommitScope {
+                checkpoint: work.checkpoint.max(kept),
+                ..scope.clone()
+            };
+            sink.conclude(&scope).map_err(|e| failed(name, e))?;
         }
     }
     if work.removes_markers {
@@ -448,6 +475,7 @@ mod tests {
             recover,
             output_kept_through: None,
             stops_at_loss: false,
+            scope: control::CommitScope::default(),
         }
     }
 

@@ -4,6 +4,7 @@
 use super::names::{self, WriterNames};
 use super::output::SinkOptions;
 use super::part::{FirstFailure, PartFile, PartWriter, checksum};
+use super::rolling;
 use super::writeback::Writeback;
 use crate::io_error;
 use crate::partition::split_folder;
@@ -12,8 +13,8 @@ use holdfast_common::inject::{self, bugs, points};
 use holdfast_common::markers::COMMITTED_ROWS_LOST;
 use holdfast_common::{AttemptId, CheckpointId, JobId};
 use holdfast_dataflow::connector::{
-    Committable, ConnectorError, ConnectorErrorKind, PrepareJob, Readiness, RowKind, Sink, SinkContext,
-    SinkPace, SinkProperties, SinkWriter,
+    CommitScope, Committable, ConnectorError, ConnectorErrorKind, PrepareJob, Readiness, RowKind, Sink,
+    SinkContext, SinkPace, SinkProperties, SinkWriter,
 };
 use holdfast_storage::output_directory::mount_of;
 use rustix::fs::{CWD, RenameFlags};
@@ -34,7 +35,7 @@ pub(super) type SyncFile = fn(&File) -> std::io::Result<()>;
 
 /// Makes a directory's names durable. Only what the sync itself reports is a failed sync, after which a worker ends: a
 /// directory that cannot be opened is tried again.
-fn sync_directory(sync: SyncFile, directory: &Path) -> Result<(), ConnectorError> {
+pub(super) fn sync_directory(sync: SyncFile, directory: &Path) -> Result<(), ConnectorError> {
     let opened = File::open(directory).map_err(|e| io_error("open", directory, e))?;
     holdfast_storage::sync_names(&opened, sync).map_err(|e| sync_error(directory, e))
 }
@@ -48,8 +49,8 @@ fn below(directory: &Path, folder: &str) -> PathBuf {
 
 /// A checked sink table.
 pub(super) struct LocalSink {
-    directory: PathBuf,
-    output: Arc<SinkOptions>,
+    pub(super) directory: PathBuf,
+    pub(super) output: Arc<SinkOptions>,
     sync: SyncFile,
 }
 
@@ -61,7 +62,9 @@ struct PreparedFile {
     /// Its partition, which is part of `dir`, too.
     #[serde(default, skip_serializing_if = "String::is_empty")]
     folder: String,
-    tmp: String,
+    /// Its hidden name, relative to `dir`. That of a partition's file is an absolute path in the table's own directory, so
+    /// that a recovery need not visit the partitions.
+    tmp: PathBuf,
     name: String,
     size: u64,
     crc32c: u32,
@@ -84,11 +87,12 @@ impl LocalSink {
         self
     }
 
-    /// Wanted files in the directory and its partitions, by their paths below it. There may be millions of others.
+    /// Wanted files in the directory, and if asked in its partitions, by their paths below it. There may be millions of others.
     /// The directories that are there are added to `listed`.
     fn list(
         &self,
         is_wanted: impl Fn(&str) -> bool,
+        enters_partitions: bool,
         listed: &mut BTreeSet<PathBuf>,
     ) -> Result<Vec<String>, ConnectorError> {
         use std::io::ErrorKind::{NotADirectory, NotFound};
@@ -110,7 +114,7 @@ impl LocalSink {
                     .unwrap_or_default();
                 if is_wanted(&name) {
                     paths.push(format!("{folder}{name}"));
-                } else if self.output.partitioning.is_partition(&name, depth) {
+                } else if enters_partitions && self.output.partitioning.is_partition(&name, depth) {
                     folders.push((format!("{folder}{name}/"), depth + 1));
                 }
             }
@@ -198,6 +202,7 @@ impl Sink for LocalSink {
             directory: self.directory.clone(),
             mount: mount_of(&self.directory),
             names,
+            output: self.output.clone(),
             subtask: context.subtask,
             parts,
             sync: self.sync,
@@ -237,12 +242,27 @@ impl Sink for LocalSink {
         attempt: AttemptId,
         restored: Option<CheckpointId>,
     ) -> Result<(), ConnectorError> {
+        self.conclude(&CommitScope::of_recovery(job, attempt, restored))
+    }
+
+    fn conclude(&self, scope: &CommitScope) -> Result<(), ConnectorError> {
+        if !scope.recovers {
+            return Ok(());
+        }
         let is_abandoned = |name: &str| {
-            let parsed = names::parse(split_folder(name).1, job, self.output.extension);
-            parsed.is_some_and(|name| name.is_abandoned(attempt, restored))
+            let parsed = names::parse(split_folder(name).1, scope.job, self.output.extension);
+            parsed.is_some_and(|name| name.is_abandoned(scope.attempt, scope.checkpoint))
         };
         let mut listed = BTreeSet::new();
-        self.sweep(|| self.list(is_abandoned, &mut listed), is_abandoned)?;
+        let list = || {
+            // Only a commit puts files into partitions.
+            let paths = self.list(is_abandoned, !scope.is_newest, &mut listed)?;
+            for path in &paths {
+                names::check_removable(path, scope.checkpoint)?;
+            }
+            Ok(paths)
+        };
+        self.sweep(list, is_abandoned)?;
         // Also when nothing was left: an earlier recovery may have removed it and crashed before its sync.
         listed.iter().try_for_each(|dir| sync_directory(self.sync, dir))
     }
@@ -274,7 +294,10 @@ fn publish(prepared: &PreparedFile) -> Result<(), ConnectorError> {
             )));
         }
         Err(e) if e.kind() != std::io::ErrorKind::NotFound => return Err(io_error("read", &tmp, e)),
-        _ => {}
+        // The partition is empty until now, so it may have been removed.
+        Ok(_) => holdfast_storage::create_dirs_durably(&prepared.dir)
+            .map_err(|e| io_error("create the directory", &prepared.dir, e))?,
+        Err(_) => {}
     }
     match rename_noreplace(&tmp, &name) {
         Ok(()) => Ok(()),
@@ -319,7 +342,7 @@ fn check_published(prepared: &PreparedFile, tmp: &Path, name: &Path) -> Result<(
 }
 
 /// Renames without ever replacing. File systems that cannot do it in one step get a hard link, then lose the old name.
-fn rename_noreplace(from: &Path, to: &Path) -> std::io::Result<()> {
+pub(super) fn rename_noreplace(from: &Path, to: &Path) -> std::io::Result<()> {
     use rustix::io::Errno;
     match rustix::fs::renameat_with(CWD, from, CWD, to, RenameFlags::NOREPLACE) {
         Ok(()) => Ok(()),
@@ -349,6 +372,7 @@ struct LocalWriter {
     /// The file system that had the directory at the writer's start.
     mount: String,
     names: WriterNames,
+    output: Arc<SinkOptions>,
     subtask: u32,
     parts: PartWriter,
     sync: SyncFile,
@@ -378,6 +402,7 @@ impl SinkWriter for LocalWriter {
             directory: self.directory.clone(),
             mount: self.mount.clone(),
             names: self.names.clone(),
+            output: self.output.clone(),
             subtask: self.subtask,
             checkpoint,
             parts,
@@ -393,6 +418,7 @@ struct PrepareTask {
     directory: PathBuf,
     mount: String,
     names: WriterNames,
+    output: Arc<SinkOptions>,
     subtask: u32,
     checkpoint: CheckpointId,
     parts: Vec<PartFile>,
@@ -427,15 +453,25 @@ impl PrepareTask {
         let synced = !inject::bug(bugs::PREPARE_NOT_SYNCED);
         let mut touched = BTreeSet::new();
         for (index, part) in parts.into_iter().enumerate() {
-            let tmp = self.names.pending(part.number, self.checkpoint);
             let path = part.temp.path();
             if synced {
                 // The rows come back by replay into another file: this one is never synced again.
                 part.with_file(File::sync_all)?.map_err(|e| sync_error(path, e))?;
             }
             part.verify()?;
-            let dir = below(&self.directory, &part.folder);
-            if !part.folder.is_empty() {
+            let is_staged = self.output.stages(&part);
+            let (hidden, folder) = if is_staged {
+                let piece = self.names.piece(part.number);
+                let folder = split_folder(&piece).0.to_owned();
+                (piece, folder)
+            } else {
+                (
+                    self.names.pending(part.number, self.checkpoint),
+                    part.folder.clone(),
+                )
+            };
+            let dir = below(&self.directory, &folder);
+            if !folder.is_empty() {
                 std::fs::create_dir_all(&dir).map_err(|e| io_error("create the directory", &dir, e))?;
             }
             // Also folders that were there: the process that made them may have died before its sync.
@@ -443,29 +479,17 @@ impl PrepareTask {
                 .ancestors()
                 .take_while(|above| above.starts_with(&self.directory));
             touched.extend(within.map(Path::to_owned));
-            rename_noreplace(path, &dir.join(&tmp)).map_err(|e| io_error("rename", path, e))?;
-            part.temp.keep();
-            let prepared = PreparedFile {
-                v: VERSION,
-                dir,
-                folder: part.folder,
-                tmp,
-                name: self.names.committed(self.checkpoint, index),
-                size: part.size,
-                crc32c: part.crc32c,
-                rows: part.rows,
+            rename_noreplace(path, &self.directory.join(&hidden)).map_err(|e| io_error("rename", path, e))?;
+            let data = match is_staged {
+                true => rolling::piece_record(hidden, &part)?,
+                false => self.record(&part, index, dir, hidden)?,
             };
-            if inject::bug(bugs::VISIBLE_ON_PREPARE) {
-                publish(&prepared)?;
-            }
+            part.temp.keep();
             committables.push(Committable {
                 checkpoint: self.checkpoint,
                 subtask: self.subtask,
                 deadline: None,
-                data: serde_json::to_vec(&prepared).map_err(|e| {
-                    ConnectorError::definition(format!("the sink's path is not valid UTF-8: {e}"))
-                        .caused_by(e)
-                })?,
+                data,
             });
         }
         if synced {
@@ -475,6 +499,35 @@ impl PrepareTask {
                 .try_for_each(|dir| sync_directory(self.sync, dir))?;
         }
         Ok(committables)
+    }
+
+    /// The committable of a file that its commit renames into `dir`.
+    fn record(
+        &self,
+        part: &PartFile,
+        index: usize,
+        dir: PathBuf,
+        hidden: String,
+    ) -> Result<Vec<u8>, ConnectorError> {
+        let prepared = PreparedFile {
+            v: VERSION,
+            dir,
+            folder: part.folder.clone(),
+            tmp: match part.folder.is_empty() {
+                true => hidden.into(),
+                false => self.directory.join(hidden),
+            },
+            name: self.names.committed(self.checkpoint, index),
+            size: part.size,
+            crc32c: part.crc32c,
+            rows: part.rows,
+        };
+        if inject::bug(bugs::VISIBLE_ON_PREPARE) {
+            publish(&prepared)?;
+        }
+        serde_json::to_vec(&prepared).map_err(|e| {
+            ConnectorError::definition(format!("the sink's path is not valid UTF-8: {e}")).caused_by(e)
+        })
     }
 }
 

@@ -1,7 +1,7 @@
 //! The `filesystem` sink: exactly-once output to a local directory, HDFS or an object store.
 //!
 //! `part` writes rows to temporary files. `local` and `object` make them durable at the barrier and visible at the commit.
-//! `partition_commit` wraps either one and writes success files.
+//! `rolling` wraps either one, and merges small files before they become visible. `partition_commit` writes success files.
 
 pub(crate) mod commit_trigger;
 mod local;
@@ -12,6 +12,7 @@ mod object_recovery;
 mod output;
 mod part;
 mod partition_commit;
+mod rolling;
 #[cfg(test)]
 pub(crate) mod tests;
 mod writeback;
@@ -27,14 +28,16 @@ pub(crate) fn create(table: &TableSpec, stores: &StoreSettings) -> Result<Arc<dy
     let (options, output) = output::SinkOptions::new(table)?;
     let path = options.required("path", "a directory, or a URL such as s3://bucket/prefix")?;
     let success = output.success.clone();
-    let (files, url): (Arc<dyn Sink>, _) = match TablePath::parse(&options, path)? {
+    let (files, url) = match TablePath::parse(&options, path)? {
         TablePath::Remote(location) => {
             let (store, url) = (path::open(&options, &location, stores)?, location.to_string());
-            (Arc::new(object::ObjectSink::new(store, url.clone(), output)), url)
+            let files = object::ObjectSink::new(store, url.clone(), output);
+            (rolling::RollingSink::on_store(files), url)
         }
         TablePath::Local(directory) => {
             let url = format!("file://{}", directory.display());
-            (Arc::new(local::LocalSink::new(directory, output)), url)
+            let files = local::LocalSink::new(directory, output);
+            (rolling::RollingSink::on_directory(files), url)
         }
     };
     Ok(match success {
@@ -44,6 +47,6 @@ pub(crate) fn create(table: &TableSpec, stores: &StoreSettings) -> Result<Arc<dy
             url,
             stores: stores.clone(),
         }),
-        None => files,
+        None => Arc::new(files),
     })
 }

@@ -5,13 +5,16 @@
 //! .part-<job>-<sink>-<attempt>-<subtask>-<n>.inprogress               being written
 //! .part-<job>-<sink>-<attempt>-<subtask>-<n>-c<checkpoint>.pending    durable, waiting for its checkpoint
 //! part-<job>-<sink>-<checkpoint>-<attempt>-<subtask>-<n>.csv          committed
+//! part-<job>-<sink>-<checkpoint>-<attempt>-<subtask>-<n>-from<first>.csv   merged from the checkpoints since the first
 //! ```
 //!
 //! HDFS's client writes a file as `.<name>.tmp.<n>`, and renames it when it is closed.
 //!
 //! The attempt is in the name so that a late clean-up by a stalled worker can only delete files of earlier attempts.
 
+use crate::partition::split_folder;
 use holdfast_common::{AttemptId, CheckpointId, JobId};
+use holdfast_dataflow::connector::ConnectorError;
 
 /// First sixteen hexadecimal digits of the job: of all jobs that ever wrote to one place no two must share them, as each
 /// removes what looks like its own.
@@ -84,6 +87,15 @@ impl WriterNames {
         format!(".part-{job}-{uid}-{attempt}-{subtask}-{number}-c{checkpoint}.pending")
     }
 
+    /// The name of a file that waits to be merged, below the table's path.
+    pub(crate) fn piece(&self, number: u64) -> String {
+        staged(
+            &self.job,
+            self.attempt,
+            &format!("{}-{}-{number}", self.uid, self.subtask),
+        )
+    }
+
     pub(crate) fn committed(&self, checkpoint: CheckpointId, number: usize) -> String {
         let Self {
             job,
@@ -97,6 +109,46 @@ impl WriterNames {
             checkpoint.0
         )
     }
+}
+
+/// The hidden directory of a job's files that wait to be merged, by [`short_job`].
+pub(crate) fn staging_folder(job: &str) -> String {
+    format!(".staged-{job}/")
+}
+
+/// A name in that directory. It is hidden too, for readers that only look at the names of files.
+pub(crate) fn staged(job: &str, attempt: AttemptId, rest: &str) -> String {
+    format!("{}.{attempt}-{rest}", staging_folder(job))
+}
+
+/// The attempt of a file in that directory.
+pub(crate) fn attempt_of_staged(name: &str) -> Option<AttemptId> {
+    number(name.trim_start_matches('.').split_once('-')?.0).map(AttemptId)
+}
+
+/// Splits the first checkpoint off the stem of a merged file's name.
+fn split_first(stem: &str) -> (&str, Option<u64>) {
+    let split = stem.rsplit_once("-from");
+    let merged = split.and_then(|(rest, first)| Some((rest, Some(number(first)?))));
+    merged.unwrap_or((stem, None))
+}
+
+/// Refuses to remove an abandoned file that also has rows of the restored checkpoint. The ledger replaces such files before.
+pub(crate) fn check_removable(path: &str, restored: Option<CheckpointId>) -> Result<(), ConnectorError> {
+    let name = split_folder(path).1;
+    let first = name.rsplit_once('.').and_then(|(stem, _)| split_first(stem).1);
+    match (first, restored) {
+        (Some(first), Some(restored)) if first <= restored.0 => Err(unknown_cut(path, restored)),
+        _ => Ok(()),
+    }
+}
+
+/// The error of a fallback into the middle of a merged file.
+pub(crate) fn unknown_cut(path: &str, restored: CheckpointId) -> ConnectorError {
+    ConnectorError::conflict(format!(
+        "'{path}' has rows from before and after checkpoint {restored}, and the sink's ledger does not say where the later \
+         ones begin: restore the checkpoint as a new job, which writes those rows again"
+    ))
 }
 
 /// What a name says, if it is one of this job's.
@@ -142,7 +194,7 @@ pub(crate) fn parse(name: &str, job: JobId, extension: &str) -> Option<PartName>
             .strip_prefix("part-")?
             .strip_suffix(extension)?
             .strip_suffix('.')?;
-        let [checkpoint, attempt, subtask, n] = fields(stem, &job)?.try_into().ok()?;
+        let [checkpoint, attempt, subtask, n] = fields(split_first(stem).0, &job)?.try_into().ok()?;
         (attempt, Some(checkpoint), [subtask, n])
     };
     for text in rest {

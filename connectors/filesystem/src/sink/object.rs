@@ -7,6 +7,7 @@ use super::names::WriterNames;
 use super::object_commit::complete_all;
 use super::output::SinkOptions;
 use super::part::{PartFile, PartWriter};
+use super::rolling;
 use crate::io_error;
 use crate::path::{TableStore, require_level};
 use arrow::record_batch::RecordBatch;
@@ -16,8 +17,8 @@ use holdfast_common::limits::{SINK_PART_BYTES, STORAGE_BYTES_PER_SECOND_MIN, STO
 use holdfast_common::location::StoreKind;
 use holdfast_common::{AttemptId, CheckpointId, JobId};
 use holdfast_dataflow::connector::{
-    Committable, ConnectorError, ConnectorErrorKind, PrepareJob, RowKind, Sink, SinkContext, SinkPace,
-    SinkProperties, SinkWriter,
+    CommitScope, Committable, ConnectorError, ConnectorErrorKind, PrepareJob, RowKind, Sink, SinkContext,
+    SinkPace, SinkProperties, SinkWriter,
 };
 use holdfast_runtime::io_pool::{self, IoPoolError};
 use holdfast_storage::object_store::multipart::MultipartStore;
@@ -41,9 +42,9 @@ const CONCURRENT_UPLOADS: usize = 8;
 /// A checked sink table.
 pub(super) struct ObjectSink {
     /// See [`TableStore`].
-    target: Result<Arc<ObjectTarget>, ConnectorError>,
+    pub(super) target: Result<Arc<ObjectTarget>, ConnectorError>,
     url: String,
-    output: Arc<SinkOptions>,
+    pub(super) output: Arc<SinkOptions>,
 }
 
 pub(super) struct ObjectTarget {
@@ -141,7 +142,14 @@ impl Sink for ObjectSink {
         attempt: AttemptId,
         restored: Option<CheckpointId>,
     ) -> Result<(), ConnectorError> {
-        self.target.clone()?.remove_abandoned(job, attempt, restored)
+        self.conclude(&CommitScope::of_recovery(job, attempt, restored))
+    }
+
+    fn conclude(&self, scope: &CommitScope) -> Result<(), ConnectorError> {
+        match scope.recovers {
+            true => self.target.clone()?.remove_abandoned(scope),
+            false => Ok(()),
+        }
     }
 }
 
@@ -184,23 +192,19 @@ impl ObjectTarget {
         let uploads = io_pool::block_on(Duration::MAX, move || async move {
             join_all(files.iter().map(|file| target.upload(file))).await
         });
-        let uploads = uploads.map_err(|e| ConnectorError::io(request_failed(e)))?;
-        let records = uploads.into_iter().map(|prepared| {
-            serde_json::to_vec(&prepared?).map_err(|e| {
-                ConnectorError::conflict(format!("failed to encode the committable of an upload: {e}"))
-                    .caused_by(e)
-            })
-        });
-        Ok(records.collect())
+        uploads.map_err(|e| ConnectorError::io(request_failed(e)))
     }
 
-    /// Uploads a file so that it is durable and not visible.
-    async fn upload(&self, file: &ClosedPart) -> Result<PreparedUpload, ConnectorError> {
+    /// Uploads a file so that it is durable and not visible, and returns its record.
+    async fn upload(&self, file: &ClosedPart) -> Result<Vec<u8>, ConnectorError> {
+        if self.output.stages(&file.part) {
+            return rolling::piece_record(self.upload_hidden(file).await?, &file.part);
+        }
         let (upload, parts) = match &self.location.multipart {
             Some(multipart) => self.upload_incomplete(multipart.as_ref(), file).await?,
             None => (self.upload_hidden(file).await?, Vec::new()),
         };
-        Ok(PreparedUpload {
+        let prepared = PreparedUpload {
             v: VERSION,
             name: file.name.clone(),
             folder: file.part.folder.clone(),
@@ -209,6 +213,10 @@ impl ObjectTarget {
             size: file.part.size,
             crc32c: file.part.crc32c,
             rows: file.part.rows,
+        };
+        serde_json::to_vec(&prepared).map_err(|e| {
+            ConnectorError::conflict(format!("failed to encode the committable of an upload: {e}"))
+                .caused_by(e)
         })
     }
 
@@ -235,6 +243,14 @@ impl ObjectTarget {
     async fn upload_hidden(&self, file: &ClosedPart) -> Result<String, ConnectorError> {
         let path = self.path(&file.hidden_name)?;
         let failed = |e: object_store::Error| self.upload_error("write", &file.hidden_name, &e);
+        if file.part.size <= SINK_PART_BYTES as u64 {
+            let body = read_range(file.part.clone(), 0, file.part.size).await?;
+            let request = self.location.store.put(&path, PutPayload::from_bytes(body));
+            upload_step(part_deadline(file.part.size), request)
+                .await?
+                .map_err(failed)?;
+            return Ok(file.hidden_name.clone());
+        }
         let begun = upload_step(STORAGE_DEADLINE, self.location.store.put_multipart(&path)).await?;
         let mut upload = begun.map_err(failed)?;
         let written = self.upload_parts(file, |_, body| upload.put_part(body)).await;
@@ -269,7 +285,7 @@ impl ObjectTarget {
     }
 }
 
-fn part_deadline(bytes: u64) -> Duration {
+pub(super) fn part_deadline(bytes: u64) -> Duration {
     STORAGE_DEADLINE + Duration::from_secs(bytes / STORAGE_BYTES_PER_SECOND_MIN)
 }
 
@@ -289,7 +305,7 @@ async fn read_range(part: Arc<PartFile>, offset: u64, length: u64) -> Result<Byt
 #[derive(Clone)]
 struct ClosedPart {
     checkpoint: CheckpointId,
-    /// Its names below the sink's path: when it is committed, and until then in a store that renames.
+    /// Its names below the sink's path: when it is committed, and until then in a store that renames or if it is staged.
     name: String,
     hidden_name: String,
     part: Arc<PartFile>,
@@ -328,7 +344,11 @@ impl SinkWriter for ObjectWriter {
             .map(|(index, part)| ClosedPart {
                 checkpoint,
                 name: format!("{}{}", part.folder, self.names.committed(checkpoint, index)),
-                hidden_name: format!("{}{}", part.folder, self.names.pending(part.number, checkpoint)),
+                hidden_name: match target.output.stages(&part) {
+                    true => self.names.piece(part.number),
+                    // Outside of its partition, which a recovery then need not visit.
+                    false => self.names.pending(part.number, checkpoint),
+                },
                 part: Arc::new(part),
             })
             .collect();

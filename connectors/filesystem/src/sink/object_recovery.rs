@@ -7,21 +7,26 @@ use crate::partition::split_folder;
 use futures::StreamExt as _;
 use holdfast_common::limits::STORAGE_DEADLINE;
 use holdfast_common::{AttemptId, CheckpointId, JobId};
-use holdfast_dataflow::connector::ConnectorError;
+use holdfast_dataflow::connector::{CommitScope, ConnectorError};
 use holdfast_storage::object_store::list::PaginatedListOptions;
 use holdfast_storage::object_store::{self, ObjectStoreExt as _};
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
 impl ObjectTarget {
-    pub(super) fn remove_abandoned(
-        self: &Arc<Self>,
-        job: JobId,
-        attempt: AttemptId,
-        restored: Option<CheckpointId>,
-    ) -> Result<(), ConnectorError> {
+    pub(super) fn remove_abandoned(self: &Arc<Self>, scope: &CommitScope) -> Result<(), ConnectorError> {
+        let (job, attempt, restored) = (scope.job, scope.attempt, scope.checkpoint);
         let pass = || {
-            let abandoned = self.abandoned(job, attempt, restored)?;
+            let abandoned = match (scope.is_newest, &self.location.multipart) {
+                // An upload is no object before its commit.
+                (true, Some(_)) => BTreeSet::new(),
+                // Only a commit puts files into partitions.
+                (true, None) => self.abandoned_among_all(job, attempt, restored, false)?,
+                (false, _) => self.abandoned(job, attempt, restored)?,
+            };
+            for path in &abandoned {
+                names::check_removable(path, restored)?;
+            }
             let is_clean = abandoned.is_empty();
             for name in abandoned
                 .into_iter()
@@ -39,7 +44,7 @@ impl ObjectTarget {
     }
 
     /// Azure and Google refuse to delete a missing object. A proxy may say "not found" too, so the store is asked.
-    async fn delete(&self, name: &str) -> Result<(), ConnectorError> {
+    pub(super) async fn delete(&self, name: &str) -> Result<(), ConnectorError> {
         let path = self.path(name)?;
         let Err(error) = self.location.store.delete(&path).await else {
             return Ok(());
@@ -59,7 +64,7 @@ impl ObjectTarget {
         restored: Option<CheckpointId>,
     ) -> Result<BTreeSet<String>, ConnectorError> {
         let Some(pages) = &self.location.pages else {
-            return self.abandoned_among_all(job, attempt, restored);
+            return self.abandoned_among_all(job, attempt, restored, true);
         };
         // Nothing but the job's own names: those of others may be no paths for the client, which fails for the whole page then.
         // Partitions are listed all in one, since a request for each would take too long.
@@ -116,9 +121,12 @@ impl ObjectTarget {
         job: JobId,
         attempt: AttemptId,
         restored: Option<CheckpointId>,
+        enters_partitions: bool,
     ) -> Result<BTreeSet<String>, ConnectorError> {
         let output = Arc::clone(&self.output);
-        let enters = move |name: &str, depth: usize| output.partitioning.is_partition(name, depth);
+        let enters = move |name: &str, depth: usize| {
+            enters_partitions && output.partitioning.is_partition(name, depth)
+        };
         let mut listing = self.location.list(enters);
         let mut found = BTreeSet::new();
         loop {

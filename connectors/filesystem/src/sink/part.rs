@@ -67,6 +67,8 @@ pub(super) struct PartFile {
     /// Unique within the writer.
     pub(super) number: u64,
     pub(super) size: u64,
+    /// The part of its size that precedes the first row of a text file.
+    pub(super) header_bytes: u64,
     pub(super) crc32c: u32,
     pub(super) rows: u64,
 }
@@ -324,12 +326,15 @@ impl PartWriter {
             folder: folder.to_owned(),
             number,
             size: 0,
+            header_bytes: 0,
             crc32c: 0,
             rows: 0,
         };
         let encoder = match &self.output.encoding {
             OutputEncoding::Text(format) => PartEncoder::Text(format.clone(), self.output.changelog),
-            OutputEncoding::Binary(new) => PartEncoder::Binary(new().map_err(encoding_error)?),
+            OutputEncoding::Binary(binary) => {
+                PartEncoder::Binary((binary.encoders)().map_err(encoding_error)?)
+            }
         };
         Ok(OpenPart {
             part,
@@ -382,6 +387,7 @@ impl OpenPart {
             PartEncoder::Text(encoder, changelog) => {
                 if part.rows == 0 {
                     encoder.write_header(buffer, rows.schema_ref())?;
+                    part.header_bytes = buffer.len() as u64;
                 }
                 let mut stored = rows.clone();
                 let flags =

@@ -12,13 +12,14 @@
 use super::commit_trigger::CommitTrigger;
 use super::names::{short_job, short_uid};
 use super::object::wait;
+use super::rolling::{self, RollingSink};
 use arrow::record_batch::RecordBatch;
 use futures::{FutureExt as _, TryStreamExt as _, future::BoxFuture, future::try_join_all};
 use holdfast_common::limits::STORAGE_DEADLINE;
 use holdfast_common::{AttemptId, CheckpointId, JobId};
 use holdfast_dataflow::connector::{
-    Committable, ConnectorError, PrepareJob, Readiness, RowKind, Sink, SinkContext, SinkProperties,
-    SinkWriter,
+    CommitScope, Committable, ConnectorError, PrepareJob, Readiness, RowKind, Sink, SinkContext,
+    SinkProperties, SinkWriter,
 };
 use holdfast_storage::object_store::path::Path as ObjectPath;
 use holdfast_storage::object_store::{self, ObjectStore, ObjectStoreExt as _};
@@ -43,15 +44,9 @@ struct PartitionReport {
     folders: BTreeMap<String, i64>,
 }
 
-/// The part that the records of both sinks' files share.
-#[derive(Deserialize)]
-struct InFolder {
-    folder: String,
-}
-
 /// A sink whose partitions get success files.
 pub(super) struct PartitionCommitSink {
-    pub(super) files: Arc<dyn Sink>,
+    pub(super) files: RollingSink,
     pub(super) rule: Arc<CommitTrigger>,
     /// Opened by commits only: opening creates a local directory, and planning must not.
     pub(super) url: String,
@@ -73,6 +68,11 @@ impl Sink for PartitionCommitSink {
     }
 
     fn commit(&self, checkpoint: CheckpointId, committables: &[Committable]) -> Result<(), ConnectorError> {
+        self.commit_in(&rolling::plain_scope(checkpoint), committables)
+    }
+
+    fn commit_in(&self, scope: &CommitScope, committables: &[Committable]) -> Result<(), ConnectorError> {
+        let checkpoint = scope.checkpoint.unwrap_or_default();
         let (mut files, mut sink) = (Vec::new(), None);
         let (mut folders, mut reached) = (BTreeMap::new(), BTreeMap::new());
         for committable in committables {
@@ -88,13 +88,15 @@ impl Sink for PartitionCommitSink {
             }
             sink = Some((report.waiting, report.parallelism));
         }
-        self.files.commit(checkpoint, &files)?;
+        self.files.commit_in(scope, &files)?;
         let Some((waiting, parallelism)) = sink else {
             return Ok(());
         };
         let location = ObjectLocation::open(&self.url, &self.stores)
             .map_err(|e| ConnectorError::io(e.to_string()).caused_by(e))?;
         let marking = PartitionCommit {
+            files: &self.files,
+            scope,
             location,
             waiting,
             file_name: &self.rule.file_name,
@@ -111,6 +113,10 @@ impl Sink for PartitionCommitSink {
         restored: Option<CheckpointId>,
     ) -> Result<(), ConnectorError> {
         self.files.recover(job, attempt, restored)
+    }
+
+    fn conclude(&self, scope: &CommitScope) -> Result<(), ConnectorError> {
+        self.files.conclude(scope)
     }
 }
 
@@ -134,7 +140,12 @@ impl SinkWriter for ReportingWriter {
         self.files.poll(now_ms)
     }
 
+    fn notify_checkpoint_complete(&mut self, checkpoint: CheckpointId) {
+        self.files.notify_checkpoint_complete(checkpoint);
+    }
+
     fn watermark(&mut self, watermark_ms: i64) {
+        self.files.watermark(watermark_ms);
         self.watermark_ms = self.watermark_ms.max(watermark_ms);
     }
 
@@ -163,9 +174,10 @@ impl SinkWriter for ReportingWriter {
         Ok(Box::new(move || {
             let mut committables = files()?;
             for committable in &committables {
-                let InFolder { folder } = serde_json::from_slice(&committable.data).map_err(wrong_record)?;
-                let due_ms = rule.due_ms(&folder, now_ms)?;
-                report.folders.insert(folder, due_ms);
+                for folder in rolling::folders_of(&committable.data)? {
+                    let due_ms = rule.due_ms(&folder, now_ms)?;
+                    report.folders.insert(folder, due_ms);
+                }
             }
             let data = [REPORT, &serde_json::to_vec(&report).map_err(wrong_record)?].concat();
             committables.push(Committable {
@@ -181,6 +193,8 @@ impl SinkWriter for ReportingWriter {
 
 /// One commit's work on the pending entries and success files. Each step may be repeated.
 struct PartitionCommit<'a> {
+    files: &'a RollingSink,
+    scope: &'a CommitScope,
     location: ObjectLocation,
     waiting: String,
     file_name: &'a str,
@@ -241,11 +255,17 @@ impl PartitionCommit<'_> {
         // In rounds, so that a commit that runs out of time keeps what it has done.
         for round in recorded.chunks(CONCURRENT_REQUESTS) {
             let folders = self.all(round.iter().map(|(.., path)| self.get(path)))?;
-            self.all(folders.iter().map(|folder| self.mark(folder)))?;
+            self.mark_all(&BTreeSet::from_iter(folders))?;
             self.all(round.iter().map(|(.., path)| self.delete(path)))?;
         }
-        self.all(complete.iter().map(|folder| self.mark(folder)))?;
+        self.mark_all(&complete)?;
         self.all(used.iter().map(|path| self.delete(path))).map(drop)
+    }
+
+    /// As in Flink, a complete partition does not wait for the rolling intervals.
+    fn mark_all(&self, folders: &BTreeSet<String>) -> Result<(), ConnectorError> {
+        self.files.publish_partitions(self.scope, folders)?;
+        self.all(folders.iter().map(|folder| self.mark(folder))).map(drop)
     }
 
     fn mark(&self, folder: &str) -> Result<StoreRequest, ConnectorError> {

@@ -85,10 +85,12 @@ pub fn problems(
     }
     found.extend(super::blocklist::problems(cluster_snapshot));
     for job in cluster_snapshot.state.jobs.values() {
+        let files = sinks::many_files(cluster_snapshot, job);
         let histories = sinks::long_histories(cluster_snapshot, job).into_iter();
         let of_job = of_job(cluster_snapshot, cluster, job)
             .into_iter()
             .chain(histories.map(|long| warning(sinks::HISTORY_GROWS, long.message, long.advice)))
+            .chain(files.map(|many| warning(sinks::MANY_FILES, many.message, many.advice)))
             .chain(damaged_object(cluster_snapshot, job))
             .chain(deletion_backlog(job));
         found.extend(of_job.map(|problem| ProblemInfo {

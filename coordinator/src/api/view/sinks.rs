@@ -1,7 +1,7 @@
-//! Problems of a job's sinks: a commit that keeps failing, and a table whose history slows its commits.
+//! Problems of a job's sinks: a commit that keeps failing, a table whose history slows its commits, and too many files.
 
 use super::ClusterSnapshot;
-use holdfast_dataflow::warnings::LONG_HISTORY;
+use holdfast_dataflow::warnings::{LONG_HISTORY, SMALL_FILES};
 use holdfast_machine::state::{Job, JobStatus};
 use holdfast_rest::model::JobWarning;
 
@@ -9,6 +9,8 @@ use holdfast_rest::model::JobWarning;
 pub const COMMIT_FAILS: &str = "commit-fails";
 /// The kind of a table whose snapshots do not expire.
 pub const HISTORY_GROWS: &str = "table-history-grows";
+/// The kind of a sink whose files will become too many.
+pub const MANY_FILES: &str = "many-small-files";
 
 /// A lost worker and a lost answer are not a problem yet.
 const COMMIT_FAILURES_MIN: u32 = 3;
@@ -85,6 +87,27 @@ pub(super) fn long_histories(cluster_snapshot: ClusterSnapshot<'_>, job: &Job) -
     .collect()
 }
 
+/// `Some` if subtasks report that their files will become too many.
+pub(super) fn many_files(cluster_snapshot: ClusterSnapshot<'_>, job: &Job) -> Option<JobWarning> {
+    let live = cluster_snapshot
+        .live
+        .jobs
+        .get(&job.id)
+        .filter(|_| !job.status.is_terminal())?;
+    let reported = live.tasks.values().flat_map(|task| &task.report.warnings);
+    let small = reported.filter(|warning| warning.message == SMALL_FILES && warning.count > 0);
+    let advice = small.clone().next()?.example.clone();
+    let count: u64 = small.map(|warning| warning.count).sum();
+    Some(JobWarning {
+        kind: MANY_FILES.to_owned(),
+        message: format!(
+            "job '{}' has written {count} small files since its last restart, and adds more with each checkpoint",
+            job.name
+        ),
+        advice,
+    })
+}
+
 #[cfg(test)]
 mod tests {
     #![allow(clippy::unwrap_used)]
@@ -110,6 +133,32 @@ mod tests {
         let commit = failing_commit(cluster_snapshot, job).into_iter();
         let all = commit.chain(long_histories(cluster_snapshot, job));
         all.map(|warning| warning.message).collect()
+    }
+
+    #[test]
+    fn the_small_files_of_all_subtasks_are_one_problem() {
+        let (state, mut live) = fixture::running();
+        let tasks = &mut live.jobs.get_mut(&fixture::JOB).unwrap().tasks;
+        let count = 1000 * tasks.len();
+        for task in tasks.values_mut() {
+            task.report.warnings = vec![TaskWarning {
+                message: SMALL_FILES.to_owned(),
+                count: 1000,
+                example: "the remedy".to_owned(),
+            }];
+        }
+        let cluster_snapshot = ClusterSnapshot {
+            state: &state,
+            live: &live,
+            now_ms: 10_500,
+        };
+        let found = many_files(cluster_snapshot, &state.jobs[&fixture::JOB]).unwrap();
+        assert!(
+            found
+                .message
+                .contains(&format!("has written {count} small files"))
+        );
+        assert_eq!(found.advice, "the remedy");
     }
 
     #[test]

@@ -2,17 +2,18 @@
 
 use super::last_target;
 use super::lost_transactions::reports_loss;
-use crate::leader::commit::CommitTask;
+use crate::leader::commit::{CommitTarget, CommitTask};
 use crate::leader::supervisor::phase::JobPhase;
 use crate::leader::supervisor::{Ctx, assignment, final_checkpoint, restore_of, workers_of};
 use crate::leader::topology::JobTopology;
-use holdfast_common::features::CONNECTOR_IDENTITY;
+use holdfast_common::features::{CONNECTOR_IDENTITY, ROLLING_FILES};
 use holdfast_common::inject::{self, bugs};
-use holdfast_common::{CheckpointId, Incarnation};
+use holdfast_common::{CheckpointId, Incarnation, generation};
 use holdfast_dataflow::compatibility::StateMapping;
+use holdfast_machine::operations::{Operation, OperationKind};
 use holdfast_machine::state::Job;
 use holdfast_proto::control::coordinator_message::Body;
-use holdfast_proto::control::{Commit, Restore};
+use holdfast_proto::control::{Commit, CommitScope, Restore};
 use holdfast_proto::snapshot::SinkCommittables;
 
 /// The command for the current slice of `task`. `by_former_plan`: the worker has refused this version's plan.
@@ -45,7 +46,42 @@ pub(super) fn commit_body(ctx: &Ctx<'_>, task: &CommitTask, by_former_plan: bool
         last_checkpoint: last_checkpoint(job, task),
         output_kept_through: job.output_kept_through.0,
         reports_loss: task.want.checkpoint.is_some_and(|id| reports_loss(ctx, id)),
+        scope: (ctx.state.feature_level >= ROLLING_FILES).then(|| scope_of(job, task.want)),
     })
+}
+
+fn scope_of(job: &Job, want: CommitTarget) -> CommitScope {
+    let checkpoint = want.checkpoint.and_then(|id| job.checkpoints.get(&id));
+    // A cluster that has recovered the job knows only the checkpoints whose manifests it has found.
+    let taken_by = checkpoint.map_or(0, |checkpoint| checkpoint.attempt.0);
+    let knows_all = generation::of(taken_by) == generation::of(want.attempt.0);
+    let continues_from_it = |operation: &Operation| match operation.request.kind {
+        OperationKind::Savepoint { .. } => operation
+            .checkpoint
+            .as_ref()
+            .is_some_and(|taken| Some(taken.id) == want.checkpoint),
+        OperationKind::Update { .. } => operation.is_pending(),
+        _ => false,
+    };
+    let ancestors = job
+        .ancestors
+        .iter()
+        .filter(|_| job.checkpoint_stats.completed == 0);
+    CommitScope {
+        is_newest: knows_all && want.checkpoint.unwrap_or_default() >= job.checkpoint_stats.newest_completed,
+        is_last: is_last(job, want),
+        publishes_all: job.operations.iter().any(continues_from_it),
+        retained: job.checkpoints.keys().map(|id| id.0).collect(),
+        ancestors: ancestors
+            .map(|origin| origin.job.to_bytes().to_vec().into())
+            .collect(),
+    }
+}
+
+/// Whether no attempt follows this commit.
+fn is_last(job: &Job, want: CommitTarget) -> bool {
+    final_checkpoint(job).is_some_and(|last| want.checkpoint == Some(last.id))
+        || Some(want) == last_target(job)
 }
 
 /// The output that another script has prepared, under the uids that its sinks have now.
@@ -67,9 +103,8 @@ fn with_own_uids(
 
 /// Whether the current slice of `task` is the last work in the job's directories.
 fn is_last_in_directories(job: &Job, task: &CommitTask) -> bool {
-    let is_final = final_checkpoint(job).is_some_and(|last| task.want.checkpoint == Some(last.id));
     let part = task.slice().0;
-    (is_final || Some(task.want) == last_target(job)) && part.slice + 1 >= part.slices
+    is_last(job, task.want) && part.slice + 1 >= part.slices
 }
 
 /// The checkpoint that the job ends with, if all of its output is committed with the current slice of `task`.
