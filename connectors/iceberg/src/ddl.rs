@@ -4,7 +4,7 @@ use super::catalog::{self, DELETE_OLD_VERSIONS, IcebergCatalog, LoadedTable, New
 use super::columns::ColumnMatcher;
 use super::commit::update_table;
 use super::error::{IcebergError, Result};
-use super::options::{DELETION_VECTORS, FORMAT_VERSION, IcebergOptions, UPSERT};
+use super::options::{COMMIT_INTERVAL, DELETION_VECTORS, FORMAT_VERSION, IcebergOptions, UPSERT};
 use super::schema::{new_schema, sql_type};
 use holdfast_common::secrets;
 use holdfast_dataflow::catalog::{CatalogAction, CatalogResponse, ExternalColumn, ExternalTable};
@@ -200,6 +200,8 @@ fn describe(table: &LoadedTable) -> ExternalTable {
             .flag(UPSERT)
             .map(|upserts| (UPSERT.to_owned(), upserts.to_string())),
     );
+    let interval = table.property(COMMIT_INTERVAL);
+    options.extend(interval.map(|text| (COMMIT_INTERVAL.to_owned(), text.to_owned())));
     if table.metadata.format_version() == FormatVersion::V3 && !primary_key.is_empty() {
         options.insert(DELETION_VECTORS.to_owned(), "true".to_owned());
     }

@@ -1,14 +1,15 @@
 //! The factory of `iceberg`, and its sink. Without the feature `iceberg` the sink can be planned, and says how to get it when it
 //! is to run.
 
-use super::options::{CatalogAddress, IcebergOptions, hadoop_property, store_of};
+use super::options::{COMMIT_INTERVAL, CatalogAddress, IcebergOptions, hadoop_property, store_of};
 use holdfast_base::factory::{ConnectorFactory, FactoryContext};
 use holdfast_common::features::REMOTE_FILES;
 use holdfast_common::location::{Location, StoreKind};
 use holdfast_common::{AttemptId, CheckpointId, JobId};
 use holdfast_dataflow::catalog::{CatalogAction, CatalogResponse};
 use holdfast_dataflow::connector::{
-    Changelog, Committable, ConnectorError, Sink, SinkContext, SinkPace, SinkProperties, SinkWriter,
+    Changelog, CommitScope, Committable, ConnectorError, Sink, SinkContext, SinkPace, SinkProperties,
+    SinkWriter,
 };
 use holdfast_dataflow::descriptor::{ConnectorDescriptor, LocationOption, OptionRole, SinkKind};
 use holdfast_dataflow::graph::TableSpec;
@@ -59,6 +60,10 @@ impl ConnectorFactory for IcebergFactory {
                 append_only_advice: Some(
                     "give the table a PRIMARY KEY (...) NOT ENFORCED and 'format-version' = '2'",
                 ),
+                delaying_options: Some((
+                    &[COMMIT_INTERVAL],
+                    "rows become visible at the first checkpoint after each interval, or when the job restarts or ends",
+                )),
                 location_options: &[
                     LocationOption::Name("warehouse"),
                     LocationOption::Name("catalog-database"),
@@ -213,10 +218,27 @@ impl Sink for IcebergSink {
     ) -> Result<(), ConnectorError> {
         #[cfg(feature = "iceberg")]
         return super::commit::recover(&self.0, job, restored)
-            .and_then(|()| super::write::recover_row_logs(&self.0, job, attempt, restored))
-            .map_err(|error| error.about(&self.0));
+            .map_err(|error| error.about(&self.0))
+            .and_then(|()| {
+                super::write::recover_row_logs(&self.0, job, attempt, restored)
+                    .map_err(|error| error.about_commit(&self.0))
+            });
         #[cfg(not(feature = "iceberg"))]
         Err(not_built(&self.0))
+    }
+
+    fn conclude(&self, scope: &CommitScope) -> Result<(), ConnectorError> {
+        if scope.recovers {
+            return self.recover(scope.job, scope.attempt, scope.checkpoint);
+        }
+        // The writer of a dead-letter table does not learn that the input has ended, so it may have deferred rows.
+        #[cfg(feature = "iceberg")]
+        if scope.is_last {
+            let after_last = AttemptId(scope.attempt.0 + 1);
+            return super::write::recover_row_logs(&self.0, scope.job, after_last, scope.checkpoint)
+                .map_err(|error| error.about_commit(&self.0));
+        }
+        Ok(())
     }
 }
 

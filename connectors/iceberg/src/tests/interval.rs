@@ -2,7 +2,7 @@
 
 use super::*;
 use holdfast_common::clock::Clock;
-use holdfast_dataflow::connector::{RestoredSink, RowKind};
+use holdfast_dataflow::connector::{CommitScope, RestoredSink, RowKind};
 use std::sync::atomic::{AtomicU64, Ordering};
 
 const INTERVAL: [(&str, &str); 1] = [("sink.commit-interval", "1 min")];
@@ -112,6 +112,19 @@ fn the_end_of_an_attempt_commits_the_rows_up_to_the_restored_checkpoint_once() {
         }
         assert!(lake.row_logs().is_empty());
     }
+}
+
+#[test]
+fn the_last_commit_of_a_finished_job_includes_the_rows_of_a_writer_that_got_no_watermark() {
+    let lake = TestLake::with(&INTERVAL, |_| {});
+    TestAttempt::new(&lake, sink_context()).run(1..=2);
+    let scope = CommitScope {
+        recovers: false,
+        is_last: true,
+        ..CommitScope::of_recovery(JobId(1), AttemptId(1), Some(CheckpointId(2)))
+    };
+    lake.sink.conclude(&scope).unwrap();
+    assert_eq!(lake.snapshots_and_rows(), (1, 2));
 }
 
 #[test]
