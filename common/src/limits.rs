@@ -158,9 +158,15 @@ pub const EXCHANGE_CONNECT_RETRY: Duration = Duration::from_millis(20);
 pub const EXCHANGE_HELLO_BYTES_MAX: usize = 4096;
 /// Time that a cancelled attempt's tasks have to stop; a connector that blocks longer is reported as leaked.
 pub const CANCEL_DEADLINE: Duration = Duration::from_secs(5);
-/// Time after which a worker whose cancelled task still blocks a slot ends itself, so that its jobs go elsewhere. Flink has
-/// 180 s (`task.cancellation.timeout`).
+/// Time after which a worker ends itself if a cancelled task still computes. Flink has 180 s (`task.cancellation.timeout`).
 pub const HANG_DEADLINE: Duration = Duration::from_secs(60);
+/// For each slot, the threads that may hang in cancelled tasks. Each keeps its tasks' memory, so with more the worker exits.
+pub const HUNG_THREADS_PER_SLOT_MAX: usize = 8;
+/// With so many hung calls of one job, a worker refuses the job's deployments and commits. All jobs share 512 threads for
+/// blocking work.
+pub const HUNG_CALLS_PER_JOB_MAX: usize = 32;
+/// Of those threads, how many snapshot storage in a directory may take, and how many the local copies of checkpoints.
+pub const DIRECTORY_THREADS_MAX: usize = 128;
 /// Events that an engine holds for its agent before it keeps them on its own side.
 pub const ENGINE_EVENTS_MAX: usize = 1024;
 /// Commands that wait in one task's mailbox; a task that falls behind this far does not step and fails.

@@ -33,8 +33,21 @@ pub struct LiveView {
     pub blocks: BTreeMap<String, WorkerBlock>,
     /// A sentence with the evidence about each faulty worker that is not blocked, because too many are.
     pub spared_workers: Vec<String>,
+    /// The workers on which jobs' calls hang or their files fail.
+    pub stalls: Vec<JobStall>,
     /// Jobs with an attempt that the leader watches.
     pub jobs: BTreeMap<JobId, LiveJob>,
+}
+
+/// A job cannot work on a worker.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct JobStall {
+    /// The job.
+    pub job: JobId,
+    /// The worker's resource id.
+    pub worker: String,
+    /// The evidence, as a clause about the job.
+    pub cause: String,
 }
 
 /// An attached worker.

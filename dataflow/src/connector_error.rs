@@ -24,8 +24,8 @@ pub enum ConnectorErrorKind {
     Data,
     /// IO failed; trying again may help. The text names the object.
     Io,
-    /// A sync failed: what it was to make durable may be gone, and a second sync would not tell. The process must end, and
-    /// another one repeat the work. The text names the object.
+    /// A sync failed: what it was to make durable may be gone, and a second sync of a file would not tell. So the attempt fails,
+    /// and the next one writes the rows to a new file. A commit only renames, and is retried. The text names the object.
     Sync,
     /// Output could not be finished now, and nothing is lost: the writer hands it over with the next checkpoint.
     Postponed,

@@ -209,6 +209,7 @@ impl SnapshotStore {
             Ok(Self {
                 location: ObjectLocation::at(&root, &settings)?,
                 requires_marker: false,
+                threads: holdfast_runtime::ThreadQuota::new(holdfast_common::limits::DIRECTORY_THREADS_MAX),
                 settings,
             })
         })

@@ -10,6 +10,7 @@ use std::path::Path;
 /// # Errors
 /// Those of a sync that there is and that fails.
 pub fn sync_names(directory: &File, sync: impl FnOnce(&File) -> Result<()>) -> Result<()> {
+    holdfast_runtime::hung_calls::progress();
     match sync(directory) {
         Err(error) if is_missing(&error) => Ok(()),
         synced => synced,

@@ -10,6 +10,7 @@ use holdfast_common::config::Configuration;
 use holdfast_common::limits;
 use holdfast_common::location::StoreKind;
 use holdfast_proto::snapshot::ObjectRef;
+use holdfast_runtime::ThreadQuota;
 use object_store::{ObjectStore, ObjectStoreExt, PutMode, PutOptions, PutPayload};
 use std::future::Future;
 use std::ops::Range;
@@ -90,6 +91,8 @@ pub struct SnapshotStore {
     pub(crate) requires_marker: bool,
     /// For savepoints, which are in other places.
     pub(crate) settings: StoreSettings,
+    /// Of a directory's reads, writes and syncs. Its other calls wait while these have taken all.
+    pub(crate) threads: ThreadQuota,
 }
 
 impl std::fmt::Debug for SnapshotStore {
@@ -114,6 +117,7 @@ impl SnapshotStore {
         Ok(Self {
             location: ObjectLocation::open(url, &settings)?,
             requires_marker: false,
+            threads: ThreadQuota::new(limits::DIRECTORY_THREADS_MAX),
             settings,
         })
     }
@@ -194,7 +198,7 @@ impl SnapshotStore {
     ) -> Result<Put, StorageError> {
         let (path, options) = (&object.path, PutOptions::from(PutMode::Create));
         let payload = PutPayload::from_bytes(body.clone());
-        let put = self.location.store.put_opts(full, payload, options);
+        let put = self.put_counted(full, payload, options);
         match self
             .with_timeout(deadline(object.size), "write", path, put)
             .await?
@@ -206,6 +210,26 @@ impl SnapshotStore {
             }
             Err(e) => Err(self.location.error(path, "write", &e)),
         }
+    }
+
+    /// A directory's write goes on after its timeout, so a task of its own holds its share of the threads.
+    async fn put_counted(
+        &self,
+        full: &object_store::path::Path,
+        payload: PutPayload,
+        options: PutOptions,
+    ) -> object_store::Result<object_store::PutResult> {
+        if !self.location.is_directory() {
+            return self.location.store.put_opts(full, payload, options).await;
+        }
+        let thread = self.threads.take().await;
+        let (store, full) = (self.location.store.clone(), full.clone());
+        let put = tokio::spawn(async move {
+            let _thread = thread;
+            store.put_opts(&full, payload, options).await
+        });
+        put.await
+            .map_err(|source| object_store::Error::JoinError { source })?
     }
 
     /// Reads an object, unless the reference holds its body, and checks its size and checksum.
@@ -412,7 +436,7 @@ impl SnapshotStore {
     ) -> Result<T, StorageError> {
         let failed =
             |reason: String| StorageError::Unavailable(format!("cannot {action} '{path}': {reason}"));
-        let work = holdfast_runtime::blocking(work);
+        let work = self.threads.blocking(work);
         match self
             .with_timeout(limits::STORAGE_DEADLINE, action, path, work)
             .await?
@@ -481,7 +505,7 @@ impl SnapshotStore {
         let get = async {
             // A file that cannot be read is tried again below, where errors get their kinds.
             if let Some(file) = self.location.on_disk(&full) {
-                match holdfast_runtime::blocking(move || std::fs::read(file)).await {
+                match self.threads.blocking(move || std::fs::read(file)).await {
                     Ok(Ok(body)) => return Ok(Some(Bytes::from(body))),
                     // The leader looks for a takeover marker twice for each checkpoint.
                     Ok(Err(error)) if error.kind() == std::io::ErrorKind::NotFound => return Ok(None),
@@ -518,6 +542,9 @@ impl SnapshotStore {
         let work = async {
             if !fault.delay.is_zero() {
                 tokio::time::sleep(fault.delay).await;
+            }
+            if self.location.is_directory() {
+                drop(self.threads.take().await);
             }
             work.await
         };

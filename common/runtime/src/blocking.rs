@@ -1,7 +1,10 @@
 //! Runs blocking work on another thread or, in a simulator, inline.
 
+use crate::hung_calls;
 use std::panic::{AssertUnwindSafe, catch_unwind};
+use std::sync::Arc;
 use tokio::runtime::Handle;
+use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 
 /// Why blocking work returned no result.
 #[derive(Debug, thiserror::Error)]
@@ -44,7 +47,46 @@ pub async fn blocking_on<T: Send + 'static>(
         return catch_unwind(AssertUnwindSafe(work))
             .map_err(|panic| BlockingError::Panicked(panic_message(panic.as_ref())));
     }
-    runtime.spawn_blocking(work).await.map_err(BlockingError::Join)
+    let call = hung_calls::of_task();
+    let run = move || match call {
+        Some(call) => hung_calls::watched(call, work),
+        None => work(),
+    };
+    runtime.spawn_blocking(run).await.map_err(BlockingError::Join)
+}
+
+/// The share of the threads for blocking work that one directory may take. A timeout frees no thread, so the retries on a hung
+/// mount would otherwise take them all.
+#[derive(Debug, Clone)]
+pub struct ThreadQuota(Arc<Semaphore>);
+
+impl ThreadQuota {
+    /// For so many threads.
+    #[must_use]
+    pub fn new(threads: usize) -> Self {
+        Self(Arc::new(Semaphore::new(threads)))
+    }
+
+    /// Waits for a free thread, which counts as taken until the result is dropped.
+    pub async fn take(&self) -> Option<OwnedSemaphorePermit> {
+        Arc::clone(&self.0).acquire_owned().await.ok()
+    }
+
+    /// As [`blocking`], once a thread is free. The thread counts until `work` returns, even if the caller stops waiting.
+    ///
+    /// # Errors
+    /// If it panics.
+    pub async fn blocking<T: Send + 'static>(
+        &self,
+        work: impl FnOnce() -> T + Send + 'static,
+    ) -> Result<T, BlockingError> {
+        let thread = self.take().await;
+        blocking(move || {
+            let _thread = thread;
+            work()
+        })
+        .await
+    }
 }
 
 /// Runs `work` on a new thread with a low priority: long background work must
@@ -112,6 +154,18 @@ mod tests {
             .await
             .unwrap_err();
         assert!(error.to_string().contains("broken"), "{error}");
+    }
+
+    #[tokio::test]
+    async fn an_abandoned_call_keeps_its_share_of_the_quota() {
+        let quota = ThreadQuota::new(1);
+        let moment = std::time::Duration::from_millis(10);
+        let (release, mount) = std::sync::mpsc::channel::<()>();
+        let hung = quota.blocking(move || mount.recv());
+        assert!(tokio::time::timeout(moment, hung).await.is_err());
+        assert!(tokio::time::timeout(moment, quota.take()).await.is_err());
+        drop(release);
+        assert_eq!(quota.blocking(|| 7).await.unwrap(), 7);
     }
 
     #[cfg(target_os = "linux")]

@@ -52,7 +52,8 @@ pub fn block_on<T: Send + 'static, F: Future<Output = T> + 'static>(
         // The receiver is gone after a timeout.
         let _ = sender.send(Box::pin(task()).await);
     });
-    receiver.recv_timeout(timeout).map_err(|error| match error {
+    let received = crate::hung_calls::unwatched(|| receiver.recv_timeout(timeout));
+    received.map_err(|error| match error {
         RecvTimeoutError::Timeout => IoPoolError::TimedOut(timeout),
         RecvTimeoutError::Disconnected => IoPoolError::Panicked,
     })

@@ -13,6 +13,7 @@ pub mod external_http;
 mod grpc;
 pub mod host;
 mod http;
+pub mod hung_calls;
 pub mod io_pool;
 pub mod kerberos;
 pub mod locked_directory;
@@ -25,7 +26,7 @@ pub mod security;
 pub mod tls;
 
 pub use address_book::AddressBook;
-pub use blocking::{BlockingError, background, blocking, blocking_on};
+pub use blocking::{BlockingError, ThreadQuota, background, blocking, blocking_on};
 pub use grpc::{channel, channel_with, incoming};
 pub use http::HttpDialer;
 pub use net::{

@@ -82,7 +82,7 @@ options! {
     PERSISTENT_CATALOGS: String = "table.persistent-catalogs", None, Process, "Persistent SQL catalogs that exist without `CREATE CATALOG`, separated by commas. Set the same value on all coordinators.";
     HEARTBEAT_INTERVAL: Duration = "heartbeat.interval", Some("200 ms"), Process, "Interval of the workers' heartbeats to the leader. Flink: 10 s.";
     HEARTBEAT_TIMEOUT: Duration = "heartbeat.timeout", Some("2 s"), Process, "Time without a heartbeat after which the leader considers a worker lost; longer while the network or a machine is measurably slow. Workers use it for their connections to each other, too: set the same value everywhere. A broken connection whose worker refuses a new one is noticed at once. Flink: 50 s.";
-    BLOCKLIST_ENABLED: bool = "cluster.resource-blocklist.enabled", Some("true"), Process, "Whether the leader blocks a worker that other workers cannot reach, that cannot write to snapshot storage, or that is starved of CPU. The jobs of a blocked worker move to other workers.";
+    BLOCKLIST_ENABLED: bool = "cluster.resource-blocklist.enabled", Some("true"), Process, "Whether the leader blocks a worker that other workers cannot reach, that cannot write to snapshot storage, or that is starved of CPU. The jobs of a blocked worker move to other workers, and so does a job that a worker stalls.";
     BLOCKLIST_TIMEOUT: Duration = "cluster.resource-blocklist.item.timeout", Some("10 min"), Process, "How long a worker stays blocked, unless the request that blocks it names another time.";
 
     // SQL gateway

@@ -495,6 +495,24 @@ pub struct WorkerHealth {
     /// Since its standard error last caught up.
     #[prost(uint64, tag = "77")]
     pub log_lines_dropped: u64,
+    /// The calls of jobs that hang now, and the failures of their local files since the heartbeat before.
+    #[prost(message, repeated, tag = "78")]
+    pub job_faults: ::prost::alloc::vec::Vec<JobFault>,
+}
+/// Something on the worker's own machine keeps a job from working.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct JobFault {
+    #[prost(bytes = "bytes", tag = "1")]
+    pub job_id: ::prost::bytes::Bytes,
+    #[prost(uint64, tag = "2")]
+    pub attempt: u64,
+    #[prost(enumeration = "HungWork", tag = "3")]
+    pub hung: i32,
+    #[prost(uint64, tag = "4")]
+    pub hung_ms: u64,
+    /// Of a disk or a mount, if nothing hangs.
+    #[prost(string, tag = "5")]
+    pub error: ::prost::alloc::string::String,
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct HeartbeatReply {
@@ -1162,6 +1180,42 @@ impl TaskStatus {
             "TASK_STATUS_FINISHED" => Some(Self::Finished),
             "TASK_STATUS_FAILED" => Some(Self::Failed),
             "TASK_STATUS_CANCELED" => Some(Self::Canceled),
+            _ => None,
+        }
+    }
+}
+/// The work in which a thread sits without using CPU.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, ::prost::Enumeration)]
+#[repr(i32)]
+pub enum HungWork {
+    None = 0,
+    Deployment = 1,
+    Task = 2,
+    Checkpoint = 3,
+    Commit = 4,
+}
+impl HungWork {
+    /// String value of the enum field names used in the ProtoBuf definition.
+    ///
+    /// The values are not transformed in any way and thus are considered stable
+    /// (if the ProtoBuf definition does not change) and safe for programmatic use.
+    pub fn as_str_name(&self) -> &'static str {
+        match self {
+            Self::None => "HUNG_WORK_NONE",
+            Self::Deployment => "HUNG_WORK_DEPLOYMENT",
+            Self::Task => "HUNG_WORK_TASK",
+            Self::Checkpoint => "HUNG_WORK_CHECKPOINT",
+            Self::Commit => "HUNG_WORK_COMMIT",
+        }
+    }
+    /// Creates an enum from field names used in the ProtoBuf definition.
+    pub fn from_str_name(value: &str) -> ::core::option::Option<Self> {
+        match value {
+            "HUNG_WORK_NONE" => Some(Self::None),
+            "HUNG_WORK_DEPLOYMENT" => Some(Self::Deployment),
+            "HUNG_WORK_TASK" => Some(Self::Task),
+            "HUNG_WORK_CHECKPOINT" => Some(Self::Checkpoint),
+            "HUNG_WORK_COMMIT" => Some(Self::Commit),
             _ => None,
         }
     }

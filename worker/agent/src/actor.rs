@@ -10,7 +10,7 @@ use crate::services::WorkerServices;
 use crate::snapshots::follow::CheckpointFollowers;
 use crate::snapshots::write::SnapshotOwner;
 use crate::uploads::Uploads;
-use crate::{commits, functions};
+use crate::{commits, functions, job_faults};
 use futures::FutureExt;
 use holdfast_common::{AttemptId, CheckpointId, layout};
 use holdfast_proto::control::worker_message::Body as WorkerBody;
@@ -58,7 +58,7 @@ impl Agent {
     /// Runs until the leader rejects the worker, or until `stop_timeout` after a shutdown signal at the latest.
     ///
     /// # Errors
-    /// If the cluster does not want this worker, an fsync has failed, or the engine has stopped.
+    /// If the cluster does not want this worker, or the engine has stopped.
     pub async fn run(
         mut self,
         mut events: EngineEvents,
@@ -145,7 +145,7 @@ impl Agent {
             }),
             AgentEffect::Command(key, command) => return self.command(key, command),
             AgentEffect::Commit(commit, command) => self.spawn(async move {
-                let failure = commits::execute(&services, commit, *command).await?;
+                let failure = commits::execute(&services, commit, *command).await;
                 Ok(Some(AgentInput::Committed(commit, failure)))
             }),
             AgentEffect::CacheCheckpoint(job, command) => self.followers.follow(job, *command),
@@ -254,6 +254,11 @@ impl Agent {
                     self.services.runners.stop_job(job);
                 }
                 let error = error.as_ref();
+                if let Some(error) = error.filter(|error| job_faults::is_of_disk(error.failure_cause())) {
+                    self.services
+                        .job_faults
+                        .disk_failed(job, attempt, error.failure_cause());
+                }
                 Some(AgentInput::TaskChanged {
                     key: (job, attempt),
                     state: TaskState {

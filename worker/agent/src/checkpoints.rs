@@ -1,5 +1,6 @@
 //! The asynchronous phase of a checkpoint: runs the sinks' prepare jobs, uploads the state, and acknowledges or declines.
 
+use crate::job_faults::{is_of_connector_disk, is_of_state_disk};
 use crate::services::WorkerServices;
 use crate::snapshots::write::{SnapshotOwner, SnapshotWriter, UploadError};
 use holdfast_common::ClusterId;
@@ -9,6 +10,7 @@ use holdfast_dataflow::connector::{Committable, ConnectorError, ConnectorErrorKi
 use holdfast_proto::control::worker_message::Body;
 use holdfast_proto::control::{Ack, Declined};
 use holdfast_proto::snapshot::{self, SinkCommittables};
+use holdfast_runtime::hung_calls::{self, CallKind, JobCall};
 use holdfast_worker::engine::CapturedState;
 use prost::Message;
 use std::collections::BTreeMap;
@@ -57,7 +59,20 @@ pub async fn make_durable(
     let holds_changes = captured.state.row_counts.held_changes > 0;
     let mut sinks: BTreeMap<String, Vec<Committable>> = captured.pending.into_iter().collect();
     let is_retrying_row = || engine.is_retrying_row(job, attempt, vertex, subtask);
-    let prepared = prepare_all(captured.prepares, is_retrying_row, |uid, committables| {
+    let call = JobCall {
+        job,
+        attempt,
+        kind: CallKind::Checkpoint,
+    };
+    // Other sinks wait for servers, which is backpressure.
+    let watch_local = |(uid, prepare): (String, PrepareJob)| -> (String, PrepareJob) {
+        match services.directories.has_sink(job, attempt, &uid) {
+            true => (uid, Box::new(move || hung_calls::watched(call, prepare))),
+            false => (uid, prepare),
+        }
+    };
+    let prepares = captured.prepares.into_iter().map(watch_local).collect();
+    let prepared = prepare_all(prepares, is_retrying_row, |uid, committables| {
         let copy = committables.clone();
         engine.prepared(job, attempt, origin.checkpoint, vertex, subtask, &uid, copy);
         sinks.entry(uid).or_default().extend(committables);
@@ -65,10 +80,19 @@ pub async fn make_durable(
     match prepared.await {
         Ok(None) => {}
         Ok(Some(reason)) => {
+            // The output is often in the same store, and little state would not show that this worker has lost it.
+            if reason.kind == ConnectorErrorKind::Postponed {
+                services.suspicions.suspect_storage();
+            }
             let text = format!("a sink deferred its output to the next checkpoint: {reason}");
             return declined(origin, text, reason.kind == ConnectorErrorKind::Replaying);
         }
-        Err(error) => return fail(format!("a sink could not finish its output: {error}")),
+        Err(error) => {
+            if is_of_connector_disk(&error) {
+                services.job_faults.disk_failed(job, attempt, &error);
+            }
+            return fail(format!("a sink could not finish its output: {error}"));
+        }
     }
     let commit_within_ms = commit_within_ms(sinks.values().flatten(), captured.triggered);
     let committables: Vec<SinkCommittables> = sinks.into_iter().map(to_record).collect();
@@ -80,6 +104,11 @@ pub async fn make_durable(
         .suspicions
         .watch_storage(upload, |result| matches!(result, Err(UploadError::Storage(_))))
         .await;
+    if let Err(UploadError::State(error)) = &uploaded
+        && is_of_state_disk(error)
+    {
+        services.job_faults.disk_failed(job, attempt, error);
+    }
     let acknowledged = uploaded.and_then(|written| {
         inject::point(points::WORKER_UPLOAD_AFTER).map_err(UploadError::Injected)?;
         Ok(written)

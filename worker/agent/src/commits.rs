@@ -2,9 +2,9 @@
 //! runs on threads for blocking work.
 
 use crate::core::InFlightCommit;
+use crate::job_faults::{TooManyHungCalls, require_threads};
 use crate::offsets::commit_offsets;
 use crate::plans::replan;
-use crate::run::WorkerError;
 use crate::services::WorkerServices;
 use holdfast_common::inject::{self, points};
 use holdfast_common::{AttemptId, CheckpointId, JobId};
@@ -14,6 +14,7 @@ use holdfast_dataflow::connector::{
 use holdfast_dataflow::graph::JobGraph;
 use holdfast_proto::control::{self, Commit, CommitFailed, TransactionLoss};
 use holdfast_proto::snapshot::{OutputDirectory, SinkCommittables};
+use holdfast_runtime::hung_calls::{self, CallKind, JobCall};
 use holdfast_storage::output_directory::JobDirectory;
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -89,6 +90,9 @@ pub enum CommitError {
     /// The checkpoint has committables of a sink with this uid.
     #[error("the checkpoint lists output of sink {0}, which the plan does not have")]
     UnknownSink(String),
+    /// Earlier calls of the job hang on this worker.
+    #[error(transparent)]
+    Hung(#[from] TooManyHungCalls),
     /// A sink panicked.
     #[error("a sink panicked while committing: {0}")]
     Panic(#[from] holdfast_runtime::BlockingError),
@@ -99,7 +103,7 @@ impl CommitError {
     #[must_use]
     pub fn is_retriable(&self) -> bool {
         match self {
-            Self::Plan(_) => true,
+            Self::Plan(_) | Self::Hung(_) => true,
             Self::Sink { source, .. } => {
                 matches!(source.kind, ConnectorErrorKind::Io | ConnectorErrorKind::Sync)
             }
@@ -120,45 +124,26 @@ impl CommitError {
             _ => TransactionLoss::None,
         }
     }
-
-    /// Whether an fsync failed: this process must end, and another one must retry.
-    #[must_use]
-    pub fn is_sync_failure(&self) -> bool {
-        matches!(
-            self,
-            Self::Sink {
-                source, .. } if source.kind == ConnectorErrorKind::Sync
-        )
-    }
 }
 
 /// Executes the leader's command, and returns its failure for the reply.
-///
-/// # Errors
-/// If an fsync has failed: this process must not report anything that it covered as durable.
 pub(crate) async fn execute(
     services: &WorkerServices,
     id: InFlightCommit,
     command: Commit,
-) -> Result<Option<CommitFailed>, WorkerError> {
+) -> Option<CommitFailed> {
     let reports_loss = command.reports_loss;
-    match commit_slice(services, id, command).await {
-        Ok(()) => Ok(None),
-        Err(error) if error.is_sync_failure() => {
-            tracing::error!(reason = error.to_string(), "fsync failed; exiting");
-            Err(WorkerError::Sync(error.to_string()))
-        }
-        Err(error) => Ok(Some(CommitFailed {
-            reason: error.to_string(),
-            retryable: error.is_retriable(),
-            plan_mismatch: matches!(&error, CommitError::Plan(error) if error.is_version_mismatch()),
-            loss: match reports_loss {
-                true => error.loss().into(),
-                false => TransactionLoss::None.into(),
-            },
-            ..CommitFailed::default()
-        })),
-    }
+    let error = commit_slice(services, id, command).await.err()?;
+    Some(CommitFailed {
+        reason: error.to_string(),
+        retryable: error.is_retriable(),
+        plan_mismatch: matches!(&error, CommitError::Plan(error) if error.is_version_mismatch()),
+        loss: match reports_loss {
+            true => error.loss().into(),
+            false => TransactionLoss::None.into(),
+        },
+        ..CommitFailed::default()
+    })
 }
 
 async fn commit_slice(
@@ -169,6 +154,7 @@ async fn commit_slice(
     let WorkerServices {
         planner, registry, ..
     } = services;
+    require_threads(id.job)?;
     let (fingerprint, uids) = (&command.plan_fingerprint, &command.operator_uids);
     let graph = replan(planner, &command.sql, &command.config, fingerprint, uids).await?;
     let checkpoint = Some(id.checkpoint).filter(|checkpoint| checkpoint.0 > 0);
@@ -266,7 +252,8 @@ fn commit_blocking(
         let sink = registry.sink(table).map_err(|e| failed(&table.name, e))?;
         if let Some(path) = sink.properties().shared_directory {
             let directory = JobDirectory { job: work.job, path };
-            check_directory(&directory, work).map_err(|e| failed(&table.name, e))?;
+            on_files(work, sink.as_ref(), || check_directory(&directory, work))
+                .map_err(|e| failed(&table.name, e))?;
             directories.push(directory);
         }
         sinks.insert(uid, (&table.name, sink));
@@ -284,7 +271,9 @@ fn commit_blocking(
         let Some((name, sink)) = sinks.get(listed.uid.as_str()) else {
             return Err(CommitError::UnknownSink(listed.uid.clone()));
         };
-        match sink.commit_in(&scope, &from_record(listed)) {
+        match on_files(work, sink.as_ref(), || {
+            sink.commit_in(&scope, &from_record(listed))
+        }) {
             // It would not go away, and what the other sinks have to commit would be lost with it.
             Err(error) if error.kind == ConnectorErrorKind::Conflict => {
                 conflict.get_or_insert_with(|| failed(name, error));
@@ -315,13 +304,26 @@ fn commit_blocking(
                 checkpoint: work.checkpoint.max(kept),
                 ..scope.clone()
             };
-            sink.conclude(&scope).map_err(|e| failed(name, e))?;
+            on_files(work, sink.as_ref(), || sink.conclude(&scope)).map_err(|e| failed(name, e))?;
         }
     }
     if work.removes_markers {
         directories.iter().for_each(JobDirectory::unmark);
     }
     crash_point(points::WORKER_COMMIT_AFTER)
+}
+
+/// Watches the call of a sink that writes local files. Other sinks wait for servers, which are no faster for another worker.
+fn on_files<T>(work: &CommitWork, sink: &dyn Sink, call: impl FnOnce() -> T) -> T {
+    let commit = JobCall {
+        job: work.job,
+        attempt: work.attempt,
+        kind: CallKind::Commit,
+    };
+    match sink.properties().shared_directory {
+        Some(_) => hung_calls::watched(commit, call),
+        None => call(),
+    }
 }
 
 /// Fails in a way that makes the leader ask another worker, unless this one sees the job's directory. A file that is missing
@@ -572,13 +574,11 @@ mod tests {
             (ConnectorError::sync("the directory".into()), true),
             (ConnectorError::conflict("other content".into()), false),
         ] {
-            let synced = error.kind != ConnectorErrorKind::Sync;
             *recorder.fails.lock().unwrap() = Some(error);
             let failed = commit(graph(), Arc::clone(&registry), work("a", false))
                 .await
                 .unwrap_err();
             assert_eq!(failed.is_retriable(), retryable, "{failed}");
-            assert_eq!(failed.is_sync_failure(), !synced, "{failed}");
         }
         let unknown = commit(graph(), registry, work("zzz", false)).await.unwrap_err();
         assert!(!unknown.is_retriable() && unknown.to_string().contains("zzz"));

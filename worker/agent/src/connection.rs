@@ -49,6 +49,7 @@ impl AttachedLeader {
             stalled_ms: services.suspicions.stalled_ms(),
             unreachable_peers: unreachable.map(|peer| peer.to_bytes().to_vec().into()).collect(),
             suspects_storage: services.suspicions.take_storage(),
+            job_faults: services.job_faults.take(),
             probed: self.probes.try_join_next().and_then(Result::ok),
             clock_offset_ms: services.clock.machine_offset_ms(),
             certificate_expires_ms: holdfast_runtime::security::first_expiry().map(|(_, at_ms)| at_ms),

@@ -3,6 +3,7 @@
 use super::directories;
 use super::plans::{self, ReplanError};
 use crate::core::{AgentInput, AttemptKey};
+use crate::job_faults::{TooManyHungCalls, require_threads};
 use crate::services::WorkerServices;
 use crate::snapshots::later::{describe_skipped, fetch_later};
 use crate::snapshots::read::{RestoreError, StoredObjects, fetch};
@@ -17,6 +18,7 @@ use holdfast_dataflow::graph::JobGraph;
 use holdfast_dataflow::write_lease::WriteLease;
 use holdfast_proto::control::{Deploy, DeployFailed};
 use holdfast_runner::{FetchArtifact, JobCode};
+use holdfast_runtime::hung_calls::{self, CallKind, JobCall};
 use holdfast_storage::output_directory::OutputDirectoryError;
 use holdfast_worker::engine::{Deployment, EngineError, ErrorHandling, SlotLocation};
 use std::collections::BTreeSet;
@@ -41,6 +43,9 @@ pub enum DeployError {
     /// The check of the output directories panicked.
     #[error("failed to check the output directories: {0}")]
     Panic(#[from] holdfast_runtime::BlockingError),
+    /// Earlier calls of the job hang on this worker.
+    #[error(transparent)]
+    Hung(#[from] TooManyHungCalls),
     /// A setting of the job is invalid.
     #[error(transparent)]
     Config(#[from] ConfigError),
@@ -82,8 +87,13 @@ pub async fn deploy(work: DeployWork, key: AttemptKey, stop: CancellationToken) 
     if let Some(old) = work.old {
         engine.cancel(job, old).await;
     }
+    let call = JobCall {
+        job,
+        attempt,
+        kind: CallKind::Deployment,
+    };
     let result = tokio::select! {
-        result = deploy_tasks(&work, job, attempt) => result,
+        result = hung_calls::watching(call, deploy_tasks(&work, job, attempt)) => result,
         () = stop.cancelled() => {
             engine.cancel(job, attempt).await;
             Err(EngineError::Cancelled.into())
@@ -98,6 +108,7 @@ pub async fn deploy(work: DeployWork, key: AttemptKey, stop: CancellationToken) 
 
 async fn deploy_tasks(work: &DeployWork, job: JobId, attempt: AttemptId) -> Result<(), DeployError> {
     inject::point(points::WORKER_DEPLOY).map_err(DeployError::Injected)?;
+    require_threads(job)?;
     let (services, command) = (&*work.services, &work.command);
     let graph = plans::replan(
         &services.planner,

@@ -18,10 +18,19 @@ const MARKER_LOOK_INTERVAL: Duration = Duration::from_secs(30);
 
 type DirectoriesByAttempt = BTreeMap<(JobId, AttemptId), ClaimedDirectories>;
 
+/// The local output of an attempt's tasks on this worker.
+#[derive(Debug)]
+pub(crate) struct LocalOutput {
+    directories: Vec<OutputDirectory>,
+    /// The uids of the sinks that write there.
+    sinks: BTreeSet<String>,
+}
+
 /// The directories of one attempt.
 #[derive(Debug, Clone)]
 struct ClaimedDirectories {
     found: Vec<OutputDirectory>,
+    sinks: BTreeSet<String>,
     /// They have had markers. Below feature level 5 a job has none.
     are_marked: bool,
     /// The last look has missed a marker.
@@ -59,17 +68,12 @@ impl AttemptDirectories {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    pub(crate) fn insert(
-        &self,
-        job: JobId,
-        attempt: AttemptId,
-        found: Vec<OutputDirectory>,
-        feature_level: u32,
-    ) {
+    pub(crate) fn insert(&self, job: JobId, attempt: AttemptId, output: LocalOutput, feature_level: u32) {
         self.remove_through(job, attempt);
-        if !found.is_empty() {
+        if !output.directories.is_empty() {
             let claimed = ClaimedDirectories {
-                found,
+                found: output.directories,
+                sinks: output.sinks,
                 are_marked: feature_level >= CONNECTOR_IDENTITY,
                 was_missing: false,
             };
@@ -103,6 +107,13 @@ impl AttemptDirectories {
         self.all().contains_key(&(job, attempt))
     }
 
+    /// Whether the sink with this uid writes a local directory.
+    pub(crate) fn has_sink(&self, job: JobId, attempt: AttemptId, uid: &str) -> bool {
+        let all = self.all();
+        all.get(&(job, attempt))
+            .is_some_and(|found| found.sinks.contains(uid))
+    }
+
     pub(crate) fn add_to(&self, reports: &mut [AttemptReport]) {
         let all = self.all();
         for report in reports {
@@ -120,21 +131,29 @@ pub(crate) fn claim(
     graph: &JobGraph,
     vertices: &BTreeSet<VertexId>,
     registry: &dyn ConnectorRegistry,
-) -> Result<Vec<OutputDirectory>, OutputDirectoryError> {
+) -> Result<LocalOutput, OutputDirectoryError> {
     let here = graph
         .vertices
         .iter()
         .filter(|vertex| vertices.contains(&vertex.id));
     let mut paths = BTreeSet::new();
+    let mut sinks = BTreeSet::new();
     for node in here.flat_map(|vertex| &vertex.chain) {
         let own = node
             .table()
-            .filter(|_| matches!(node.spec, OperatorSpec::Sink(_)));
-        let tables = own
-            .into_iter()
-            .chain(node.dead_letter_sink().map(|(_, table)| table));
-        // The engine reports an invalid table.
-        paths.extend(tables.filter_map(|table| registry.sink(table).ok()?.properties().shared_directory));
+            .filter(|_| matches!(node.spec, OperatorSpec::Sink(_)))
+            .map(|table| (node.uid.clone(), table));
+        for (uid, table) in own.into_iter().chain(node.dead_letter_sink()) {
+            // The engine reports an invalid table.
+            if let Some(path) = registry
+                .sink(table)
+                .ok()
+                .and_then(|sink| sink.properties().shared_directory)
+            {
+                paths.insert(path);
+                sinks.insert(uid);
+            }
+        }
     }
     let directories = paths.into_iter().map(|path| JobDirectory { job, path });
     let claim = |directory: JobDirectory| match command.feature_level >= CONNECTOR_IDENTITY {
@@ -142,7 +161,10 @@ pub(crate) fn claim(
         // A worker of release 0.4.0 would not remove the marker. The leader records the report when the level is raised.
         false => directory.identify(&[]),
     };
-    directories.map(claim).collect()
+    Ok(LocalOutput {
+        directories: directories.map(claim).collect::<Result<_, _>>()?,
+        sinks,
+    })
 }
 
 #[cfg(test)]
@@ -166,6 +188,7 @@ mod tests {
             }
             let mut claimed = ClaimedDirectories {
                 found: vec![found],
+                sinks: BTreeSet::new(),
                 are_marked,
                 was_missing: false,
             };

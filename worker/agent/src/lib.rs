@@ -20,6 +20,7 @@ mod discovery;
 mod functions;
 mod health;
 pub mod inspect;
+mod job_faults;
 pub mod leases;
 mod nested_results;
 mod offsets;

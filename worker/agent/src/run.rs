@@ -66,9 +66,6 @@ pub enum WorkerError {
     /// The engine does not start.
     #[error(transparent)]
     Start(#[from] EngineError),
-    /// A sync failed. The next process repeats the work; a second sync here would not reveal what is lost.
-    #[error("fsync failed, so written data may be lost: {0}")]
-    Sync(String),
     /// The engine has stopped.
     #[error("the engine has stopped: {0}")]
     Engine(String),
@@ -83,7 +80,7 @@ impl WorkerError {
             Self::Refused(_) => 3,
             Self::Config(_) | Self::Storage(StorageError::Invalid(_)) => 2,
             Self::Unresolved { .. } | Self::Storage(_) | Self::TmpDir { .. } => 1,
-            Self::Health(..) | Self::Start(_) | Self::Engine(_) | Self::Sync(_) => 1,
+            Self::Health(..) | Self::Start(_) | Self::Engine(_) => 1,
         }
     }
 }
@@ -223,6 +220,7 @@ async fn run_until(
         runners: runners.clone(),
         suspicions: Suspicions::start(),
         directories: Default::default(),
+        job_faults: Default::default(),
         leader,
     };
     let outcome = Agent::new(Arc::new(services))

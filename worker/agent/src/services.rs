@@ -2,6 +2,7 @@
 
 use crate::clock::WorkerClock;
 use crate::directories::AttemptDirectories;
+use crate::job_faults::FaultReporter;
 use crate::snapshots::local::LocalCopies;
 use crate::source_pause::SourcePauses;
 use crate::suspicions::Suspicions;
@@ -35,6 +36,7 @@ pub struct WorkerServices {
     pub runners: RunnerHost,
     pub suspicions: Arc<Suspicions>,
     pub directories: AttemptDirectories,
+    pub job_faults: FaultReporter,
     /// Receives the RPC address of each leader that the agent attaches to, and `None` while it has none.
     pub leader: tokio::sync::watch::Sender<Option<String>>,
 }

@@ -1,5 +1,6 @@
 //! Notices that this worker's storage or CPU may be faulty. The leader has that verified by probes.
 
+use holdfast_runtime::hung_calls;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering::Relaxed};
 use std::time::Duration;
@@ -20,18 +21,28 @@ pub struct Suspicions {
 }
 
 impl Suspicions {
-    /// Begins to measure the process's stalls, until the result is dropped.
+    /// Begins to measure the process's stalls and to look for hung calls, until the result is dropped.
     pub(super) fn start() -> Arc<Self> {
         let suspicions = Arc::new(Self::default());
         let weak = Arc::downgrade(&suspicions);
         if !holdfast_runtime::is_simulated() {
             tokio::spawn(async move {
+                let mut sample_at = Instant::now();
                 loop {
                     let due = Instant::now() + STALL_TIMER;
                     sleep_until(due).await;
                     let Some(suspicions) = weak.upgrade() else { return };
                     let late_us = u64::try_from(due.elapsed().as_micros()).unwrap_or(0);
                     suspicions.stalled_us.fetch_add(late_us, Relaxed);
+                    if due >= sample_at {
+                        // After a pause of the process, the missed samples are not made up for.
+                        sample_at = sample_at.max(due - STALL_TIMER) + hung_calls::SAMPLE_INTERVAL;
+                        hung_calls::sample();
+                        // The call may wait for snapshot storage, and its job cannot move without that.
+                        if !hung_calls::hung(SLOW_STORAGE).is_empty() {
+                            suspicions.suspect_storage();
+                        }
+                    }
                 }
             });
         }
@@ -51,9 +62,14 @@ impl Suspicions {
                     self.storage.fetch_or(is_failure(&result), Relaxed);
                     return result;
                 }
-                Err(_) => self.storage.store(true, Relaxed),
+                Err(_) => self.suspect_storage(),
             }
         }
+    }
+
+    /// Has the leader check whether this worker and others can write to snapshot storage.
+    pub(super) fn suspect_storage(&self) {
+        self.storage.store(true, Relaxed);
     }
 
     /// Whether storage was suspected since the last call.

@@ -146,7 +146,7 @@ pub type EngineEvents = tokio::sync::mpsc::Receiver<EngineEvent>;
 
 /// What happened in a task.
 pub enum EngineEvent {
-    /// A connector never came back, and its slot is lost: the process should end.
+    /// Cancelled tasks do not stop, and harm other jobs: the process should end.
     Hangs(String),
     /// [`super::TaskEngine::take_watermarks`] has something new.
     WatermarksChanged(JobId, AttemptId),

@@ -37,7 +37,7 @@ impl EventQueue {
         });
     }
 
-    /// Adds that a slot is lost.
+    /// Adds that cancelled tasks do not stop.
     pub fn hangs(&self, reason: String) {
         self.push(EngineEvent::Hangs(reason));
     }

@@ -82,10 +82,11 @@ use build::{BuildEnvironment, BuiltTasks, build};
 use events::EventQueue;
 use holdfast_common::clock::{SharedClock, SharedRandom};
 use holdfast_common::config::address::join;
-use holdfast_common::limits::{CANCEL_DEADLINE, HANG_DEADLINE};
+use holdfast_common::limits::{CANCEL_DEADLINE, HANG_DEADLINE, HUNG_THREADS_PER_SLOT_MAX};
 use holdfast_common::{AttemptId, CheckpointId, JobId, VertexId};
 use holdfast_dataflow::connector::{Committable, ConnectorRegistry};
 use holdfast_proto::control::{AttemptReport, TaskStatus};
+use holdfast_runtime::hung_calls;
 use parking_lot::Mutex;
 use slot::SlotThread;
 use std::collections::BTreeMap;
@@ -125,7 +126,7 @@ struct EngineInner {
 /// An attempt's tasks here.
 struct DeployedAttempt {
     cells: Vec<Arc<TaskCell>>,
-    /// Their threads. Those of tasks that hang stay taken.
+    /// Their threads, until the attempt has stopped or is found to hang.
     assignment: Option<ThreadAssignment>,
     /// Ends its links, and its deployment if that is still going on.
     stop: CancellationToken,
@@ -390,7 +391,7 @@ impl TaskEngine {
     }
 
     /// Stops the attempt's tasks; returns when they are gone, or after [`CANCEL_DEADLINE`]. Tasks that are then still
-    /// there hang in a connector; they stay in [`Self::report`].
+    /// there hang in a connector; they stay in [`Self::report`] for [`HANG_DEADLINE`], and their slots get new threads.
     pub async fn cancel(&self, job: JobId, attempt: AttemptId) {
         let inner = &self.inner;
         let mut cells = Vec::new();
@@ -410,21 +411,15 @@ impl TaskEngine {
             }
         };
         if tokio::time::timeout(CANCEL_DEADLINE, all_gone).await.is_err() {
-            let leaked: Vec<String> = cells
-                .iter()
-                .filter(|c| !c.is_gone())
-                .map(|c| c.id.to_string())
-                .collect();
-            tracing::error!(
-                ?leaked,
-                "tasks did not stop in time: a connector blocks their slot"
-            );
-            inner.with(job, attempt, |a| {
-                a.assignment.iter_mut().for_each(ThreadAssignment::hangs)
-            });
-            inner
-                .runtime
-                .spawn(Arc::clone(inner).watch_hanging(job, attempt, cells));
+            let mut assignment = None;
+            inner.with(job, attempt, |a| assignment = a.assignment.take());
+            // The leader repeats its command while the attempt is reported.
+            if assignment.is_some() {
+                inner.replace_threads(&cells);
+                inner
+                    .runtime
+                    .spawn(Arc::clone(inner).watch_hanging(job, attempt, cells));
+            }
             return inner.record("stuck", job, attempt);
         }
         inner.record("stopped", job, attempt);
@@ -540,13 +535,37 @@ impl EngineInner {
         );
     }
 
-    /// A slot whose connector never comes back would take jobs and never run them: then the process has to end.
+    /// Gives new threads to the slots whose cancelled tasks are not gone, so that other jobs can use them.
+    fn replace_threads(&self, cells: &[Arc<TaskCell>]) {
+        for slot in &self.slots {
+            let waker = slot.waker();
+            let is_leaked = |cell: &&Arc<TaskCell>| !cell.is_gone() && Arc::ptr_eq(&cell.waker, &waker);
+            let Some(task) = cells.iter().find(is_leaked).map(|cell| cell.id) else {
+                continue;
+            };
+            tracing::error!(%task, "a cancelled task did not stop in time; its slot gets a new thread");
+            if let Err(error) = slot.replace_thread() {
+                self.events.hangs(format!(
+                    "{task} blocks a slot, and no other thread can be started: {error}"
+                ));
+            }
+        }
+    }
+
+    /// A task that waits for a hung mount harms no other job. The process ends only to stop a task that computes for ever, or
+    /// to free the memory of too many hung ones.
     async fn watch_hanging(self: Arc<Self>, job: JobId, attempt: AttemptId, cells: Vec<Arc<TaskCell>>) {
         tokio::time::sleep(if cfg!(test) { Duration::ZERO } else { HANG_DEADLINE }).await;
-        if let Some(hanging) = cells.iter().find(|c| !c.is_gone()) {
+        let hung = hung_calls::hung(HANG_DEADLINE / 4);
+        let is_waiting = hung
+            .iter()
+            .any(|(call, _)| (call.job, call.attempt) == (job, attempt));
+        let replaced: usize = self.slots.iter().map(SlotThread::replaced_threads).sum();
+        let is_harmless = is_waiting && replaced <= HUNG_THREADS_PER_SLOT_MAX * self.slots.len();
+        if let Some(hanging) = cells.iter().find(|c| !c.is_gone() && !is_harmless) {
             let task = &hanging.id;
             self.events.hangs(format!(
-                "task {task} was cancelled {} s ago and its connector still blocks a slot",
+                "{task} was cancelled {} s ago and still blocks a slot thread; {replaced} threads are blocked in all",
                 HANG_DEADLINE.as_secs()
             ));
         } else {

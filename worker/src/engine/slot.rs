@@ -1,21 +1,27 @@
 //! Slot threads: the only threads that the worker starts for rows. Each steps its tasks in turn and sleeps when none has
 //! anything to do. A panic in a task fails the task, never the process. Independent of what tasks do.
+//!
+//! A thread that hangs in a task cannot be interrupted, so the slot gets a new one. The old thread keeps its tasks, and ends when
+//! they are gone.
 
 use super::task::{StepOutcome, StreamTask};
 use crate::flow::waker::Waker;
 use crate::operators::OperatorFailure;
 use holdfast_common::limits::{SLOT_PARK_MAX, SLOT_STACK_BYTES};
 use holdfast_proto::control::TaskStatus;
+use holdfast_runtime::hung_calls::{self, CallKind, JobCall};
 use parking_lot::Mutex;
 use std::cell::Cell;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
 use std::time::{Duration, Instant};
 use tokio::sync::Notify;
 
 /// The simulated duration of one pass over a slot's tasks.
 const SIMULATED_STEP: Duration = Duration::from_millis(1);
+/// The longest sleep of a replaced thread, which the slot's waker no longer wakes.
+const REPLACED_SLEEP_MAX: Duration = Duration::from_millis(2);
 
 /// A slot thread's handle.
 pub struct SlotThread {
@@ -23,6 +29,9 @@ pub struct SlotThread {
 }
 
 struct SlotShared {
+    index: u32,
+    /// How often the slot's thread was replaced.
+    generation: AtomicUsize,
     waker: Arc<Waker>,
     arriving: Mutex<Vec<StreamTask>>,
     stop: AtomicBool,
@@ -42,21 +51,48 @@ impl SlotThread {
     /// If the system gives no thread.
     pub fn start(index: u32, gone: Arc<Notify>) -> std::io::Result<Self> {
         let shared = Arc::new(SlotShared {
+            index,
+            generation: AtomicUsize::new(0),
             waker: Arc::new(Waker::default()),
             arriving: Mutex::default(),
             stop: AtomicBool::new(false),
             gone,
         });
-        let inner = shared.clone();
+        let slot = Self { shared };
         if holdfast_runtime::is_simulated() {
+            let inner = slot.shared.clone();
             tokio::spawn(async move { inner.run_simulated().await });
-            return Ok(Self { shared });
+        } else {
+            slot.spawn(0)?;
         }
+        Ok(slot)
+    }
+
+    fn spawn(&self, generation: usize) -> std::io::Result<()> {
+        let inner = self.shared.clone();
         std::thread::Builder::new()
-            .name(format!("slot-{index}"))
+            .name(format!("slot-{}", inner.index))
             .stack_size(SLOT_STACK_BYTES)
-            .spawn(move || inner.run())?;
-        Ok(Self { shared })
+            .spawn(move || inner.run(generation))
+            .map(drop)
+    }
+
+    /// Leaves the thread to the tasks that it has, and starts another one for all later tasks.
+    ///
+    /// # Errors
+    /// If the system gives no thread.
+    pub fn replace_thread(&self) -> std::io::Result<()> {
+        if holdfast_runtime::is_simulated() {
+            return Ok(());
+        }
+        self.spawn(self.shared.generation.fetch_add(1, Ordering::AcqRel) + 1)
+    }
+
+    /// The replaced threads that have not ended.
+    #[must_use]
+    pub fn replaced_threads(&self) -> usize {
+        // The handle and the current thread have the other references.
+        Arc::strong_count(&self.shared).saturating_sub(2)
     }
 
     /// What wakes the thread.
@@ -80,11 +116,19 @@ impl Drop for SlotThread {
 }
 
 impl SlotShared {
-    fn run(&self) {
+    fn run(&self, generation: usize) {
         let mut tasks: Vec<ScheduledTask> = Vec::new();
-        while !self.stop.load(Ordering::Acquire) {
-            if let Some(sleep) = self.step_once(&mut tasks) {
+        let is_current = || self.generation.load(Ordering::Acquire) == generation;
+        while !self.stop.load(Ordering::Acquire) && is_current() {
+            if let Some(sleep) = self.step_once(&mut tasks).filter(|_| is_current()) {
                 self.waker.sleep(sleep);
+            }
+        }
+        // This thread may have taken a wake-up that was meant for its successor.
+        self.waker.wake();
+        while !self.stop.load(Ordering::Acquire) && !tasks.is_empty() {
+            if let Some(sleep) = self.step_tasks(&mut tasks) {
+                std::thread::sleep(sleep.min(REPLACED_SLEEP_MAX));
             }
         }
     }
@@ -100,7 +144,7 @@ impl SlotShared {
         }
     }
 
-    /// Steps every task once. How long to sleep then; `None` if a task has more work.
+    /// Takes the new tasks, and then does [`Self::step_tasks`].
     fn step_once(&self, tasks: &mut Vec<ScheduledTask>) -> Option<Duration> {
         self.waker.reset();
         let arriving = std::mem::take(&mut *self.arriving.lock());
@@ -112,11 +156,16 @@ impl SlotShared {
             // Receivers go first: they free memory, and return the credit that other slots wait for.
             tasks.sort_by_key(|scheduled| scheduled.task.is_source());
         }
+        self.step_tasks(tasks)
+    }
+
+    /// Steps every task once. How long to sleep then; `None` if a task has more work.
+    fn step_tasks(&self, tasks: &mut Vec<ScheduledTask>) -> Option<Duration> {
         self.drop_cancelled(tasks);
         let mut busy = false;
         let mut sleep = SLOT_PARK_MAX;
         for running in tasks {
-            let outcome = running.step();
+            let outcome = hung_calls::watched(call_of(&running.task), || running.step());
             if matches!(
                 outcome,
                 StepOutcome::Busy | StepOutcome::Blocked | StepOutcome::Throttled(_)
@@ -142,7 +191,8 @@ impl SlotShared {
             let task = tasks.remove(i).task;
             let cell = task.cell().clone();
             // A connector's destructor is foreign code too.
-            if catch_unwind(AssertUnwindSafe(move || task.close())).is_err() {
+            let close = move || hung_calls::watched(call_of(&task), move || task.close());
+            if catch_unwind(AssertUnwindSafe(close)).is_err() {
                 tracing::error!(task = %cell.id, "panic while a task was dropped");
             }
             cell.set_status(TaskStatus::Canceled);
@@ -181,6 +231,15 @@ impl ScheduledTask {
             self.blocked_since = (progress != StepOutcome::Busy).then_some(ended);
         }
         progress
+    }
+}
+
+fn call_of(task: &StreamTask) -> JobCall {
+    let id = task.cell().id;
+    JobCall {
+        job: id.job,
+        attempt: id.attempt,
+        kind: CallKind::Task,
     }
 }
 

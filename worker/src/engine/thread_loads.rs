@@ -14,12 +14,7 @@ pub struct ThreadLoads(Arc<Mutex<Vec<usize>>>);
 pub struct ThreadAssignment {
     threads: ThreadLoads,
     by_slot: BTreeMap<u32, usize>,
-    /// How many slots each counts for.
-    weight: usize,
 }
-
-/// What a slot counts for whose job does not stop: its thread may hang, so that every other one goes before it.
-const HANGING: usize = 1 << 16;
 
 impl ThreadLoads {
     /// So many, without work.
@@ -43,23 +38,11 @@ impl ThreadLoads {
         ThreadAssignment {
             threads: self.clone(),
             by_slot,
-            weight: 1,
         }
     }
 }
 
 impl ThreadAssignment {
-    /// Its job was cancelled and does not stop, so its threads are chosen last.
-    pub fn hangs(&mut self) {
-        let more = HANGING - std::mem::replace(&mut self.weight, HANGING);
-        let mut load = self.threads.0.lock();
-        for thread in self.by_slot.values() {
-            if let Some(count) = load.get_mut(*thread) {
-                *count += more;
-            }
-        }
-    }
-
     /// Slots with their threads.
     pub fn iter(&self) -> impl Iterator<Item = (u32, usize)> {
         self.by_slot.iter().map(|(slot, thread)| (*slot, *thread))
@@ -77,7 +60,7 @@ impl Drop for ThreadAssignment {
         let mut load = self.threads.0.lock();
         for thread in self.by_slot.values() {
             if let Some(count) = load.get_mut(*thread) {
-                *count = count.saturating_sub(self.weight);
+                *count = count.saturating_sub(1);
             }
         }
     }
@@ -100,18 +83,6 @@ mod tests {
             wide.iter().map(|(_, thread)| thread).collect::<Vec<_>>(),
             [0, 1, 2, 3]
         );
-    }
-
-    #[test]
-    fn a_thread_whose_job_does_not_stop_is_taken_last() {
-        let threads = ThreadLoads::new(2);
-        let (mut first, second) = (threads.assign(&[0]), threads.assign(&[0]));
-        first.hangs();
-        first.hangs();
-        let third = threads.assign(&[0]);
-        assert_eq!(third.thread(0), second.thread(0));
-        drop(first);
-        assert_eq!(threads.assign(&[0]).thread(0), 0);
     }
 
     #[test]

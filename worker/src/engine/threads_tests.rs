@@ -319,9 +319,8 @@ fn the_loss_of_a_worker_fails_the_others_and_names_it() {
     });
 }
 
-/// Its slot would take the next job, and never run it.
 #[test]
-fn a_hanging_connector_is_reported_after_the_cancel() {
+fn a_hanging_connector_is_reported_after_the_cancel_and_leaves_its_slot_usable() {
     run(async {
         let mut cluster = cluster(GeneratedJob::new(INPUT, 50), 1).await;
         cluster.deploy(1, None).await.unwrap();
@@ -332,6 +331,14 @@ fn a_hanging_connector_is_reported_after_the_cancel() {
         }
         cluster.engines[0].cancel(JOB, AttemptId(1)).await;
         assert_eq!(cluster.engines[0].report().len(), 1, "it is still there");
+        // Only a slot thread drops a task.
+        cluster.deploy(2, None).await.unwrap();
+        cluster.engines[0].cancel(JOB, AttemptId(2)).await;
+        assert_eq!(
+            cluster.engines[0].report().len(),
+            1,
+            "the next attempt has stopped"
+        );
         let reason = loop {
             if let (_, EngineEvent::Hangs(reason)) = cluster.next().await {
                 break reason;

@@ -33,8 +33,7 @@ const SWEEPS_MAX: usize = 100;
 /// Makes an open file, or the names in an open directory, durable. Handed in, so that tests can fail it.
 pub(super) type SyncFile = fn(&File) -> std::io::Result<()>;
 
-/// Makes a directory's names durable. Only what the sync itself reports is a failed sync, after which a worker ends: a
-/// directory that cannot be opened is tried again.
+/// Makes a directory's names durable. Only what the sync itself reports is a failed sync.
 pub(super) fn sync_directory(sync: SyncFile, directory: &Path) -> Result<(), ConnectorError> {
     let opened = File::open(directory).map_err(|e| io_error("open", directory, e))?;
     holdfast_storage::sync_names(&opened, sync).map_err(|e| sync_error(directory, e))
@@ -344,6 +343,7 @@ fn check_published(prepared: &PreparedFile, tmp: &Path, name: &Path) -> Result<(
 /// Renames without ever replacing. File systems that cannot do it in one step get a hard link, then lose the old name.
 pub(super) fn rename_noreplace(from: &Path, to: &Path) -> std::io::Result<()> {
     use rustix::io::Errno;
+    holdfast_runtime::hung_calls::progress();
     match rustix::fs::renameat_with(CWD, from, CWD, to, RenameFlags::NOREPLACE) {
         Ok(()) => Ok(()),
         Err(Errno::INVAL | Errno::NOSYS | Errno::OPNOTSUPP) => {
@@ -548,7 +548,6 @@ mod tests {
     #![allow(clippy::unwrap_used)]
     use super::*;
 
-    /// A failed sync ends the worker. What is none must not: every worker that is asked next would end as well.
     #[test]
     fn only_a_sync_that_fails_is_a_failed_sync() {
         let here = tempfile::tempdir().unwrap();

@@ -1,6 +1,7 @@
-//! Blocked workers, for `/v1/blocklist`, `/v1/taskmanagers` and `/v1/problems`.
+//! Blocked workers and those that stall a job, for `/v1/blocklist`, `/v1/taskmanagers` and `/v1/problems`.
 
 use super::ClusterSnapshot;
+use crate::live::JobStall;
 use holdfast_machine::blocklist::{BlockKind, WorkerBlock};
 use holdfast_machine::state::{Job, SlotAssignment};
 use holdfast_rest::model::{BlockInfo, BlocklistInfo, ProblemInfo};
@@ -37,7 +38,7 @@ pub fn blocklist(cluster_snapshot: ClusterSnapshot<'_>) -> BlocklistInfo {
     }
 }
 
-/// A warning for each worker that is blocked, or is faulty and beyond the limit of blocks.
+/// A problem for each worker that is blocked, is faulty and beyond the limit of blocks, or stalls a job.
 #[must_use]
 pub fn problems(cluster_snapshot: ClusterSnapshot<'_>) -> Vec<ProblemInfo> {
     let all = blocks(cluster_snapshot).values();
@@ -52,9 +53,42 @@ pub fn problems(cluster_snapshot: ClusterSnapshot<'_>) -> Vec<ProblemInfo> {
             advice: format!("{CPU_REMEDY}; 'holdfast blocklist add' moves its jobs"),
             ..ProblemInfo::default()
         });
+    let stalls = cluster_snapshot.live.stalls.iter();
     all.map(|block| problem(cluster_snapshot, block))
         .chain(spared)
+        .chain(stalls.filter_map(|stall| stall_problem(cluster_snapshot, stall)))
         .collect()
+}
+
+/// An error while the job is on the worker, and a warning once it has left.
+fn stall_problem(cluster_snapshot: ClusterSnapshot<'_>, stall: &JobStall) -> Option<ProblemInfo> {
+    let JobStall { job, worker, cause } = stall;
+    let job = cluster_snapshot
+        .state
+        .jobs
+        .get(job)
+        .filter(|job| !job.status.is_terminal())?;
+    let mut slots = job.attempt.iter().flat_map(|attempt| &attempt.assignment);
+    let (severity, verb, remedy) = match slots.any(|slot| slot.resource_id == *worker) {
+        true => (
+            "error",
+            "is stalled on",
+            "the job moves if other workers have free slots and do not stall it too",
+        ),
+        false => (
+            "warning",
+            "avoids",
+            "the job may use the worker again once the fault has ended",
+        ),
+    };
+    Some(ProblemInfo {
+        kind: "job-stalled",
+        severity,
+        message: format!("job '{}' {verb} worker '{worker}': {cause}", job.name),
+        advice: format!("check the worker's local disks and the mounts of the job's output; {remedy}"),
+        jid: Some(job.id.to_string()),
+        ..ProblemInfo::default()
+    })
 }
 
 fn problem(cluster_snapshot: ClusterSnapshot<'_>, block: &WorkerBlock) -> ProblemInfo {
@@ -115,6 +149,29 @@ mod tests {
             .map(|problem| (problem.kind, problem.message.as_str()))
             .collect();
         assert_eq!(found, [("worker-faulty", report)]);
+    }
+
+    #[test]
+    fn a_stall_is_an_error_until_the_job_has_left_the_worker() {
+        for (worker, severity) in [("worker-1", "error"), ("worker-9", "warning")] {
+            let (state, mut live) = fixture::running();
+            live.stalls.push(JobStall {
+                job: fixture::JOB,
+                worker: worker.to_owned(),
+                cause: "a task is blocked".to_owned(),
+            });
+            let found = problems(ClusterSnapshot {
+                state: &state,
+                live: &live,
+                now_ms: 10_500,
+            });
+            assert_eq!((found[0].kind, found[0].severity), ("job-stalled", severity));
+            assert!(
+                found[0]
+                    .message
+                    .ends_with(&format!("'{worker}': a task is blocked"))
+            );
+        }
     }
 
     #[test]

@@ -260,6 +260,7 @@ pub(crate) fn running() -> (State, LiveView) {
     };
     let live = LiveView {
         spared_workers: Vec::new(),
+        stalls: Vec::new(),
         epoch: Some(LeaderEpoch(60)),
         blocks: BTreeMap::new(),
         workers: BTreeMap::from([(

@@ -2,7 +2,10 @@
 //!
 //! `prober.rs` finds faulty workers, and `supervisor/relocation.rs` moves their jobs. A block takes effect at once, and goes into
 //! the log as soon as the feature level allows it. It only ranks workers: a job gets a blocked one rather than none.
+//!
+//! `job_faults.rs` and `task_failures.rs` rank a worker down for one job only.
 
+mod job_faults;
 mod load;
 mod prober;
 mod round;
@@ -12,13 +15,15 @@ use super::input::{Effect, LogLevel, Now};
 use super::placement::PlacementCandidate;
 use super::registry::{WorkerEntry, WorkerRegistry};
 use super::supervisor::{Purpose, Tickets};
+use crate::live::JobStall;
 use holdfast_common::config::{ConfigError, Configuration, options};
 use holdfast_common::features::BLOCKLIST;
-use holdfast_common::{Incarnation, JobId, LeaderEpoch};
+use holdfast_common::{AttemptId, Incarnation, JobId, LeaderEpoch};
 use holdfast_machine::blocklist::{BlockKind, WorkerBlock};
 use holdfast_machine::command::Command;
 use holdfast_machine::state::{SlotAssignment, State};
-use holdfast_proto::control::{ProbeRequest, WorkerHealth};
+use holdfast_proto::control::{JobFault, ProbeRequest, WorkerHealth};
+use job_faults::JobFaults;
 use prober::Prober;
 use round::Blame;
 use std::collections::BTreeMap;
@@ -33,6 +38,9 @@ const BROKEN_PENALTY: u32 = 10;
 pub const BLOCK_PENALTIES: [u32; 3] = [0, WORKING_PENALTY, BROKEN_PENALTY];
 /// Of a worker on which a job's tasks keep failing. The job may be the cause, so this does not send it to a blocked worker.
 const TASK_FAILURES_PENALTY: u32 = 2;
+/// Of a worker that a job avoids for a stall, and once more while a call of the job hangs there. A blocked worker that works
+/// is better.
+const STALL_PENALTY: u32 = 4;
 /// A starved worker that is not blocked is reported for this long. The probes find it again sooner.
 const SPARED_MS: u64 = 60_000;
 
@@ -166,6 +174,7 @@ pub struct Blocklist {
     /// Since each job last ran.
     deploy_failures: BTreeMap<JobId, BTreeMap<Incarnation, u32>>,
     task_failures: BTreeMap<JobId, TaskFailures>,
+    job_faults: BTreeMap<JobId, JobFaults>,
 }
 
 impl Blocklist {
@@ -179,6 +188,7 @@ impl Blocklist {
             spared: BTreeMap::new(),
             deploy_failures: BTreeMap::new(),
             task_failures: BTreeMap::new(),
+            job_faults: BTreeMap::new(),
         }
     }
 
@@ -235,6 +245,76 @@ impl Blocklist {
         self.prober.heartbeat(now_ms, worker, health)
     }
 
+    /// Takes the faults of a heartbeat. Returns the jobs whose supervisors have to look at them.
+    pub fn faults_reported(&mut self, now_ms: u64, worker: Incarnation, faults: Vec<JobFault>) -> Vec<JobId> {
+        let mut concerned = Vec::new();
+        for (job, known) in self
+            .job_faults
+            .iter_mut()
+            .filter(|(_, known)| known.hangs_on(worker))
+        {
+            known.forget_hung(worker);
+            concerned.push(*job);
+        }
+        for fault in faults.into_iter().filter(|_| self.settings.is_enabled) {
+            if let Ok(job) = JobId::from_bytes(&fault.job_id) {
+                self.job_faults
+                    .entry(job)
+                    .or_default()
+                    .record(now_ms, worker, fault);
+                concerned.push(job);
+            }
+        }
+        concerned
+    }
+
+    /// What workers report of a job, if anything.
+    #[must_use]
+    pub fn faults(&self, job: JobId) -> Option<&JobFaults> {
+        self.job_faults.get(&job)
+    }
+
+    /// The workers that a job avoids from now on because they stall it, with their evidence.
+    pub fn judge_faults(
+        &mut self,
+        now_ms: u64,
+        job: JobId,
+        attempt: AttemptId,
+    ) -> Vec<(Incarnation, String)> {
+        let until_ms = now_ms.saturating_add(self.settings.timeout_ms);
+        let faults = self.job_faults.get_mut(&job);
+        faults.map_or_else(Vec::new, |faults| faults.judge(attempt, until_ms))
+    }
+
+    /// Every job that has hung calls or lasting failures on a worker.
+    #[must_use]
+    pub fn stalls(&self, registry: &WorkerRegistry) -> Vec<JobStall> {
+        let stalls = self.job_faults.iter().flat_map(|(job, faults)| {
+            faults.reports().filter_map(move |(worker, cause)| {
+                Some(JobStall {
+                    job: *job,
+                    worker: registry.get(worker)?.resource_id.clone(),
+                    cause,
+                })
+            })
+        });
+        stalls.collect()
+    }
+
+    /// Whether a job may expect to work on a worker: none of its calls hangs there, and the worker has network and storage. The
+    /// job's tries go on to the workers that it has not left yet.
+    #[must_use]
+    pub fn is_usable(&self, job: JobId, worker: &PlacementCandidate) -> bool {
+        self.stall_penalty(job, worker.incarnation) == 0
+            && self.block_penalty(&worker.resource_id, worker.incarnation) < BROKEN_PENALTY
+    }
+
+    /// Whether recent probes have found no worker that can write to snapshot storage.
+    #[must_use]
+    pub fn is_storage_down(&self, now_ms: u64) -> bool {
+        self.prober.is_storage_down(now_ms)
+    }
+
     /// Counts a job's failed deployment against a worker. Returns how many there have been since the job last ran.
     pub fn deploy_failed(&mut self, job: JobId, worker: Incarnation) -> u32 {
         let failures = self
@@ -254,7 +334,7 @@ impl Blocklist {
         }
     }
 
-    /// The job runs, or is gone.
+    /// The job runs.
     pub fn forget_deployments(&mut self, job: JobId) {
         self.deploy_failures.remove(&job);
     }
@@ -273,9 +353,19 @@ impl Blocklist {
             .record(now_ms, worker, assignment)
     }
 
-    /// The job has completed a checkpoint, or is gone.
-    pub fn forget_task_failures(&mut self, job: JobId) {
+    /// An attempt has completed a checkpoint, so the job works where it is.
+    pub fn checkpoint_completed(&mut self, job: JobId, attempt: AttemptId) {
         self.task_failures.remove(&job);
+        if let Some(faults) = self.job_faults.get_mut(&job) {
+            faults.checkpoint_completed(attempt);
+        }
+    }
+
+    /// The job is gone.
+    pub fn forget_job(&mut self, job: JobId) {
+        self.deploy_failures.remove(&job);
+        self.task_failures.remove(&job);
+        self.job_faults.remove(&job);
     }
 
     /// How much a worker's block counts against it in placement; 0 without a block.
@@ -320,7 +410,14 @@ impl Blocklist {
         failures
             .unwrap_or(0)
             .saturating_add(if is_avoided { TASK_FAILURES_PENALTY } else { 0 })
+            .saturating_add(self.stall_penalty(job, worker.incarnation))
             .saturating_add(self.block_penalty(&worker.resource_id, worker.incarnation))
+    }
+
+    fn stall_penalty(&self, job: JobId, worker: Incarnation) -> u32 {
+        self.faults(job).map_or(0, |faults| {
+            STALL_PENALTY * (u32::from(faults.avoids(worker)) + u32::from(faults.hangs_on(worker)))
+        })
     }
 
     /// Follows the log, blocks the workers that probes have found faulty, and lifts the blocks that have ended.
@@ -333,6 +430,9 @@ impl Blocklist {
             self.block(step, blame);
         }
         self.blocks.retain(|_, known| advance(step, known));
+        let is_registered = |worker: Incarnation| step.registry.get(worker).is_some();
+        self.job_faults
+            .retain(|_, faults| faults.expire(step.now.mono_ms, is_registered));
         self.spared.retain(|name, spared| {
             step.now.mono_ms < spared.until_ms
                 && step.registry.get(spared.incarnation).is_some()

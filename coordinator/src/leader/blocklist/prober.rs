@@ -15,6 +15,10 @@ use std::collections::{BTreeMap, BTreeSet};
 const STRIKES: u32 = 3;
 /// The most that they become for a suspect that fails now and then, as all do while a store drops some requests.
 const STRIKES_MAX: u32 = 10;
+/// Further rounds if a witness fails too, as it does in a faulty rack, and also while a store drops some requests.
+const DISPUTED_STRIKES: u32 = 2;
+/// For how long snapshot storage counts as down after a round in which no worker could write. The next round comes sooner.
+const STORAGE_DOWN_MS: u64 = 10_000;
 /// Between the starts of two rounds for one suspect.
 const ROUND_PACE_MS: u64 = 1_000;
 /// Of a probe. It grows with the delays that are measured.
@@ -71,6 +75,7 @@ pub(super) struct Prober {
     running: Option<RunningRound>,
     rounds: u64,
     storage_delay: MeasuredDelay,
+    storage_down_until_ms: u64,
 }
 
 impl Prober {
@@ -108,6 +113,10 @@ impl Prober {
         round.request(from).cloned()
     }
 
+    pub(super) fn is_storage_down(&self, now_ms: u64) -> bool {
+        now_ms < self.storage_down_until_ms
+    }
+
     /// Ends a round that is over, and begins one that is due. Returns the workers that are now known to be faulty.
     pub(super) fn advance(
         &mut self,
@@ -138,8 +147,22 @@ impl Prober {
         if let Some(delay_ms) = ended.round.storage_delay_ms() {
             self.storage_delay.observe(now_ms, delay_ms);
         }
+        let without_storage: BTreeSet<Incarnation> = ended.round.storage_results(false).collect();
+        if ended.round.storage_results(true).next().is_some() {
+            self.storage_down_until_ms = 0;
+            // A job that leaves the suspect must not go to a witness that has failed as well.
+            for worker in &without_storage {
+                let suspicion = self.suspicions.entry(Suspect::Storage(*worker)).or_default();
+                if !std::mem::replace(&mut suspicion.is_open, true) {
+                    suspicion.strikes = Some((*worker, 1));
+                    suspicion.due_ms = ended.started_ms + ROUND_PACE_MS;
+                }
+            }
+        } else if !without_storage.is_empty() {
+            self.storage_down_until_ms = now_ms.saturating_add(STORAGE_DOWN_MS);
+        }
         let mut faulty = Vec::new();
-        for suspect in ended.round.witnesses.keys() {
+        for (suspect, witnesses) in &ended.round.witnesses {
             let Some(suspicion) = self.suspicions.get_mut(suspect) else {
                 continue;
             };
@@ -154,7 +177,10 @@ impl Prober {
             let strikes = before.map_or(0, |(_, strikes)| strikes) + 1;
             suspicion.strikes = Some((blame.worker, strikes));
             suspicion.due_ms = ended.started_ms + ROUND_PACE_MS;
-            if strikes >= (STRIKES + suspicion.recoveries).min(STRIKES_MAX) {
+            let is_disputed = suspect.kind() == BlockKind::Storage
+                && witnesses.iter().any(|witness| without_storage.contains(witness));
+            let needed = STRIKES + suspicion.recoveries + if is_disputed { DISPUTED_STRIKES } else { 0 };
+            if strikes >= needed.min(STRIKES_MAX) {
                 suspicion.close(*suspect, now_ms);
                 faulty.push(blame);
             }

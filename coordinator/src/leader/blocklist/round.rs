@@ -151,7 +151,15 @@ impl ProbeRound {
         results.map(|result| result.took_ms).min()
     }
 
-    /// Who is at fault, if the suspect has failed where its witnesses have passed.
+    /// The workers whose probe of snapshot storage has passed, or those whose probe has failed.
+    pub(super) fn storage_results(&self, has_passed: bool) -> impl Iterator<Item = Incarnation> {
+        let reports = self.reports.iter();
+        reports.filter_map(move |(worker, report)| {
+            (report.storage.as_ref()?.error.is_none() == has_passed).then_some(*worker)
+        })
+    }
+
+    /// Who is at fault, if the suspect has failed where a witness has passed.
     pub(super) fn blame(&self, registry: &WorkerRegistry, suspect: Suspect) -> Option<Blame> {
         let witnesses = self.witnesses.get(&suspect)?;
         let name = |worker: Incarnation| Some(registry.get(worker)?.resource_id.as_str());
@@ -161,13 +169,8 @@ impl ProbeRound {
                 let result = |worker: &Incarnation| self.reports.get(worker)?.storage.as_ref();
                 let failed = result(&worker)?;
                 let error = error_of(failed)?;
-                if !witnesses
-                    .iter()
-                    .all(|witness| self.contradicts(result(witness), failed))
-                {
-                    return None;
-                }
-                let witness = name(*witnesses.first()?)?;
+                let passes = |witness: &&Incarnation| self.contradicts(result(witness), failed);
+                let witness = name(*witnesses.iter().find(passes)?)?;
                 (
                     worker,
                     format!("it cannot write to snapshot storage, while worker '{witness}' can: {error}"),

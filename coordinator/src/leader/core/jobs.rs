@@ -198,8 +198,7 @@ impl LeaderCore {
         self.jobs.remove(&id);
         self.schedule.remove(id);
         self.slots.forget(id);
-        self.blocklist.forget_deployments(id);
-        self.blocklist.forget_task_failures(id);
+        self.blocklist.forget_job(id);
         self.stale.jobs.insert(id);
         self.stale.has_all_workers = true;
         if state.jobs.contains_key(&id) {

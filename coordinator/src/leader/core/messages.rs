@@ -133,7 +133,11 @@ impl LeaderCore {
         sequence: u64,
         health: Option<WorkerHealth>,
     ) -> HeartbeatReply {
-        let probe = health.and_then(|health| {
+        let probe = health.and_then(|mut health| {
+            let faults = std::mem::take(&mut health.job_faults);
+            for job in self.blocklist.faults_reported(now.mono_ms, worker, faults) {
+                self.schedule.mark(job);
+            }
             self.registry.delayed(worker, now.mono_ms, health.round_trip_ms);
             self.registry.reported_health(worker, &health);
             self.blocklist

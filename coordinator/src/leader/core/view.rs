@@ -27,6 +27,7 @@ impl LeaderCore {
             workers: self.live_workers(),
             blocks: self.blocklist.blocks(),
             spared_workers: self.blocklist.spared(),
+            stalls: self.blocklist.stalls(&self.registry),
             jobs: jobs
                 .filter_map(|id| Some((*id, self.live_job(state, *id)?)))
                 .collect(),
@@ -53,6 +54,7 @@ impl LeaderCore {
     pub fn update_live_workers(&mut self, view: &mut LiveView) {
         view.blocks = self.blocklist.blocks();
         view.spared_workers = self.blocklist.spared();
+        view.stalls = self.blocklist.stalls(&self.registry);
         let stale = std::mem::take(&mut self.stale.workers);
         if std::mem::take(&mut self.stale.has_all_workers) {
             view.workers = self.live_workers();

@@ -227,7 +227,6 @@ fn completion_decided(ctx: &mut Ctx<'_>, id: CheckpointId, response: &Response) 
         (Some(committed), _) => {
             ctx.log(LogLevel::Debug, format!("checkpoint {id} is complete"));
             ctx.emit(JobEvent::CheckpointCompleted);
-            ctx.blocklist.forget_task_failures(ctx.job.id);
             Decided::Complete { committed }
         }
         (None, Response::Rejected(rejection)) => Decided::Refused(rejection.to_string()),

@@ -31,6 +31,7 @@ mod relocation;
 mod settings;
 mod slots;
 mod stale_tasks;
+mod stalls;
 mod tickets;
 mod view;
 mod watermarks;

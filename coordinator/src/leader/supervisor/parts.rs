@@ -2,7 +2,7 @@
 
 use super::{Ctx, JobEvent, JobSlots};
 use super::{audit, checkpoint, cleanup, commits, corruption, directories, dry_runs, failures};
-use super::{local_recovery, operations, phase, plans, records, relocation, stale_tasks, watermarks};
+use super::{local_recovery, operations, phase, plans, records, relocation, stale_tasks, stalls, watermarks};
 use crate::leader::input::Now;
 use crate::leader::schedule::Dependence;
 use crate::live::LiveJob;
@@ -52,6 +52,7 @@ pub(super) fn by_priority(now: Now) -> Vec<Box<dyn JobPart>> {
         (Attempt, Box::new(phase::AttemptMonitor)),
         (Attempt, Box::<dry_runs::DryRuns>::default()),
         (Attempt, Box::<directories::DirectoryRecorder>::default()),
+        (Attempt, Box::<stalls::Stalls>::default()),
         (Attempt, Box::<relocation::Relocation>::default()),
         (Attempt, Box::<phase::AttemptDeployment>::default()),
         (Checkpoint, Box::<operations::UpdateConfirmation>::default()),

@@ -147,10 +147,17 @@ impl Relocation {
         let tracker = &ctx.shared.tracker;
         let failures = tracker.consecutive_failures();
         let is_stuck = failures > 0 || tracker.in_flight().is_some_and(|c| is_slow(c.triggered_ms));
-        let has_no_checkpoint = is_stuck && has_block(ctx, BlockKind::Storage);
+        let has_no_storage = is_stuck && has_block(ctx, BlockKind::Storage);
         // The attempt's next checkpoint ends it anyway.
         let is_ending =
             ctx.shared.tasks.are_finished() || is_draining(ctx.job) || tracker.stop_so_far().is_some();
+        let is_last_overdue = is_ending
+            && has_block(ctx, BlockKind::Manual)
+            && tracker.in_flight().is_some_and(|c| {
+                let taken_ms = ctx.now.wall_ms.saturating_sub(c.triggered_ms);
+                c.phase == CheckpointPhase::Triggered && taken_ms >= ctx.blocklist.move_timeout_ms()
+            });
+        let has_no_checkpoint = has_no_storage || is_last_overdue;
         if !ctx.shared.current_move.has_begun() && is_ending && !has_no_checkpoint {
             return None;
         }

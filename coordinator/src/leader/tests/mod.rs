@@ -21,6 +21,7 @@ mod returning;
 mod runtime;
 mod scenarios;
 mod schedule;
+mod stalls;
 mod standbys;
 mod stops;
 mod sweeps;

@@ -3,7 +3,7 @@
 //! Each job has one task. It copies one checkpoint to its end and then takes the newest, so a slow standby skips checkpoints
 //! and delays nothing. What the worker's own tasks have written is there already.
 
-use super::local::{LocalCopies, LocalCopyError};
+use super::local::{COPY_THREADS, LocalCopies, LocalCopyError};
 use super::read::{RestoreError, read_manifest};
 use futures::StreamExt;
 use holdfast_common::inject::{self, bugs, points};
@@ -52,7 +52,7 @@ impl CheckpointFollowers {
             self.commands.remove(&job);
             let copies = self.copies.clone();
             self.tasks.spawn(async move {
-                let _ = holdfast_runtime::blocking(move || copies.remove_job(job)).await;
+                let _ = COPY_THREADS.blocking(move || copies.remove_job(job)).await;
             });
             return;
         };

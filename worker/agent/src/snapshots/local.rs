@@ -8,8 +8,10 @@
 use bytes::Bytes;
 use holdfast_common::config::{ConfigError, Configuration, options};
 use holdfast_common::inject::points;
+use holdfast_common::limits::DIRECTORY_THREADS_MAX;
 use holdfast_common::{CheckpointId, JobId, layout};
 use holdfast_proto::control::{LocalState, Restore};
+use holdfast_runtime::ThreadQuota;
 use holdfast_worker::state::crash_points;
 use parking_lot::Mutex;
 use prost::Message;
@@ -19,7 +21,7 @@ use std::io::{self, ErrorKind, Write};
 use std::ops::Range;
 use std::os::unix::fs::{DirBuilderExt, MetadataExt};
 use std::path::{Path, PathBuf};
-use std::sync::Arc;
+use std::sync::{Arc, LazyLock};
 use std::time::Duration;
 
 /// Followed by a number.
@@ -30,6 +32,10 @@ const RECORD_SUFFIX: &str = ".checkpoint";
 const DIRECTORIES_MAX: u32 = 1024;
 /// A checkpoint waits for a copy no longer than this.
 const WRITE_THROUGH_TIMEOUT: Duration = Duration::from_secs(1);
+
+/// For the writes and removals of copies, which no caller awaits for long.
+pub(super) static COPY_THREADS: LazyLock<ThreadQuota> =
+    LazyLock::new(|| ThreadQuota::new(DIRECTORY_THREADS_MAX));
 
 /// Why a checkpoint was not copied to the local disk.
 #[derive(Debug, thiserror::Error)]
@@ -359,7 +365,7 @@ impl LocalCopies {
             copies.write(&path, &body).ok()
         };
         async move {
-            let _ = tokio::time::timeout(WRITE_THROUGH_TIMEOUT, holdfast_runtime::blocking(write)).await;
+            let _ = tokio::time::timeout(WRITE_THROUGH_TIMEOUT, COPY_THREADS.blocking(write)).await;
         }
     }
 

@@ -226,6 +226,7 @@ impl ObjectReader for StoredObjects {
         let found = futures::executor::block_on(read)
             .map_err(|error| self.failed("", interrupted(error)))?
             .map_err(|(path, error)| self.failed(&path, error.into()))?;
+        holdfast_runtime::hung_calls::progress();
         for (at, found) in remote.into_iter().zip(found) {
             answers[at] = found;
         }
@@ -273,6 +274,7 @@ impl KeyedObjects for StoredObjects {
             read.await.map_err(interrupted)?
         });
         let objects = futures::executor::block_on_stream(Box::pin(reads.buffered(OBJECTS_AT_ONCE)));
+        let objects = objects.inspect(|_| holdfast_runtime::hung_calls::progress());
         Box::new(objects.flat_map(|object| match object {
             Ok(object) => object.chunks.into_iter().map(Ok).collect(),
             Err(error) => {

@@ -15,6 +15,7 @@ use holdfast_common::inject::{self, points};
 use holdfast_common::limits::{INLINE_JOB_BYTES_MAX, INLINE_PART_BYTES_MAX, KEYED_OBJECTS_TASK_MAX};
 use holdfast_common::{AttemptId, CheckpointId, ClusterId, JobId, VertexId, layout};
 use holdfast_proto::snapshot::{KeyGroupState, KeyedChunks, KeyedObject, ObjectRef};
+use holdfast_runtime::hung_calls::{self, CallKind, JobCall};
 use holdfast_storage::{SnapshotStore, StorageError, inline_ref, object_ref};
 use holdfast_worker::engine::{CapturedState, WrittenKeyed, write_table};
 use holdfast_worker::state::runs::ObjectReader;
@@ -292,9 +293,15 @@ impl SnapshotWriter {
             count: 0,
             to,
         };
+        let call = JobCall {
+            job: origin.job,
+            attempt: origin.attempt,
+            kind: CallKind::Checkpoint,
+        };
         let making = off_thread(move || {
             inject::point(points::WORKER_UPLOAD_BEFORE).map_err(UploadError::Injected)?;
-            let state = state.write_with(|uid, capture| maker.take(uid, capture));
+            let state =
+                hung_calls::watched(call, || state.write_with(|uid, capture| maker.take(uid, capture)));
             Ok((state?, maker.digests))
         });
         let upload = |EncodedObject { path, body }| async move {
@@ -434,7 +441,7 @@ impl RunSink for ObjectEncoder {
         self.count += 1;
         let path = object.path.clone();
         let is_notified = match self.to.try_send(EncodedObject { path, body }) {
-            Err(TrySendError::Full(made)) => self.to.blocking_send(made).is_ok(),
+            Err(TrySendError::Full(made)) => hung_calls::unwatched(|| self.to.blocking_send(made).is_ok()),
             sent => sent.is_ok(),
         };
         is_notified.then_some(object).ok_or(StateError::Cancelled)

@@ -117,20 +117,41 @@ fn last_checkpoint(job: &Job, task: &CommitTask) -> Option<Restore> {
     (is_last && completes && job.mapping_of(checkpoint.id).is_none()).then(|| restore_of(checkpoint))
 }
 
-/// The first of [`commit_workers`], if it can be found without visiting all workers.
-pub(super) fn first_commit_worker(ctx: &Ctx<'_>) -> Option<Incarnation> {
-    workers_of(assignment(ctx.job)).into_iter().find(|worker| {
-        ctx.registry.get(*worker).is_some_and(|entry| {
-            ctx.registry.is_fit(entry, ctx.now.mono_ms) && !entry.leaving && !ctx.blocklist.has(entry)
-        })
-    })
+fn hangs(ctx: &Ctx<'_>, worker: Incarnation) -> bool {
+    ctx.blocklist
+        .faults(ctx.job.id)
+        .is_some_and(|faults| faults.hangs_on(worker))
 }
 
-/// Workers that can be asked to commit: those of the attempt first, and last those that are about to go or are blocked.
+/// The worker that is asked first, if it can be found without visiting all workers: `substitute`, or one of the attempt.
+pub(super) fn first_commit_worker(ctx: &Ctx<'_>, substitute: Option<Incarnation>) -> Option<Incarnation> {
+    substitute
+        .into_iter()
+        .chain(workers_of(assignment(ctx.job)))
+        .find(|worker| {
+            let is_healthy = ctx.registry.get(*worker).is_some_and(|entry| {
+                ctx.registry.is_fit(entry, ctx.now.mono_ms) && !entry.leaving && !ctx.blocklist.has(entry)
+            });
+            is_healthy && !hangs(ctx, *worker)
+        })
+}
+
+/// Whether the commit hangs on the worker that was asked, while another worker may do better.
+pub(super) fn should_ask_another(ctx: &Ctx<'_>, task: &CommitTask) -> bool {
+    let asked = task.asked().zip(ctx.blocklist.faults(ctx.job.id));
+    asked.is_some_and(|(worker, faults)| faults.commit_hangs_on(worker, task.want.attempt))
+        && commit_workers(ctx).into_iter().any(|other| !hangs(ctx, other))
+}
+
+/// Workers that can be asked to commit: those of the attempt first, and last those that are about to go or are blocked. A
+/// worker on which a call of the job hangs is asked only if there is no other.
 pub(super) fn commit_workers(ctx: &Ctx<'_>) -> Vec<Incarnation> {
     let assigned = workers_of(assignment(ctx.job));
     let mut fit: Vec<_> = ctx.registry.iter().collect();
     fit.retain(|entry| ctx.registry.is_fit(entry, ctx.now.mono_ms));
+    if fit.iter().any(|entry| !hangs(ctx, entry.incarnation)) {
+        fit.retain(|entry| !hangs(ctx, entry.incarnation));
+    }
     fit.sort_by_key(|e| {
         (
             ctx.blocklist.has(e),

@@ -9,7 +9,7 @@ use super::plans::ensure_plan;
 use super::{Ctx, JobEvent, JobPart, PartWatch, Purpose, final_checkpoint, millis};
 use crate::leader::commit::{CommitCrashes, CommitStep, CommitTarget, CommitTask, is_corruption};
 use crate::leader::input::{CommitPart, Effect, FromWorker, LogLevel};
-use command::{commit_body, commit_workers, first_commit_worker};
+use command::{commit_body, commit_workers, first_commit_worker, should_ask_another};
 use holdfast_common::inject::{self, bugs};
 use holdfast_common::limits::CANCEL_COMMIT_WAIT;
 use holdfast_common::{AttemptId, CheckpointId, Incarnation};
@@ -143,6 +143,9 @@ pub(super) struct Commits {
     deaths: CommitCrashes,
     /// Workers that have refused to commit by this version's plan: they are asked by the former one.
     of_former: BTreeSet<Incarnation>,
+    /// The worker that has last done a commit which others had failed, in this attempt. It is asked first, so that the same
+    /// failure or timeout does not delay every checkpoint.
+    substitute: Option<Incarnation>,
     /// The checkpoint whose `CommitDone` is proposed.
     recording: Option<CheckpointId>,
     /// The committables of the newest manifest that this leader has written.
@@ -202,6 +205,7 @@ impl JobPart for Commits {
             JobEvent::AttemptEnded | JobEvent::Entered(JobPhase::Stopping) => {
                 commit.task = None;
                 commit.done = None;
+                self.substitute = None;
             }
             JobEvent::Entered(JobPhase::Ended) => {
                 // A dead worker's open transaction would block a topic's readers. After a corrupt checkpoint, sinks would also
@@ -221,9 +225,11 @@ impl JobPart for Commits {
         watch.workers.extend(task.and_then(CommitTask::asked));
         let is_busy = task.is_some() || self.recording.is_some();
         let watch = watch.merge(PartWatch::until(commit.tidy_until_ms));
+        // A hung commit waits for another worker to appear.
+        let has_faults = ctx.blocklist.faults(ctx.job.id).is_some();
         watch
             .busy_if(is_busy)
-            .polled_if(is_busy && ctx.phase() == JobPhase::Ended)
+            .polled_if(is_busy && (has_faults || ctx.phase() == JobPhase::Ended))
     }
 }
 
@@ -247,7 +253,12 @@ impl Commits {
     }
 
     fn poll(&self, ctx: &mut Ctx<'_>, task: &mut CommitTask) {
-        let workers = match first_commit_worker(ctx).filter(|_| task.is_first_try()) {
+        if should_ask_another(ctx, task) {
+            let reason = "the commit is blocked in one call on its worker";
+            ctx.log(LogLevel::Warn, format!("{reason}; asking another worker"));
+            task.failed(ctx.now.mono_ms, reason.to_owned());
+        }
+        let workers = match first_commit_worker(ctx, self.substitute).filter(|_| task.is_first_try()) {
             Some(worker) => vec![worker],
             None => commit_workers(ctx),
         };
@@ -290,7 +301,7 @@ impl Commits {
                 checkpoint,
                 part,
                 ..
-            } => self.slice_done(ctx, (*attempt, *checkpoint, *part)),
+            } => self.slice_done(ctx, worker, (*attempt, *checkpoint, *part)),
             FromWorker::CommitFailed {
                 attempt,
                 checkpoint,
@@ -318,10 +329,13 @@ impl Commits {
         }
     }
 
-    fn slice_done(&mut self, ctx: &mut Ctx<'_>, of: CommitId) {
+    fn slice_done(&mut self, ctx: &mut Ctx<'_>, worker: Incarnation, of: CommitId) {
         let Some(task) = ctx.shared.commit.task_of(of) else {
             return;
         };
+        if !task.is_first_try() {
+            self.substitute = Some(worker);
+        }
         if task.committed(of.2) {
             let want = task.want;
             self.deaths = CommitCrashes::default();

@@ -133,7 +133,7 @@ fn worker_lost(ctx: &mut Ctx<'_>, lost: &LostWorker) {
 }
 
 /// The loss of a worker cannot be the job's doing if nothing of the attempt has run yet. What runs first are its sinks, which
-/// make the restored checkpoint visible; one whose disk fails ends the worker, and would end them all without a delay.
+/// make the restored checkpoint visible; one that crashes the worker would end them all without a delay.
 fn lost_worker(ctx: &Ctx<'_>, name: &str, message: String) -> DetectedFailure {
     DetectedFailure {
         is_exempt: match ctx.phase() {

@@ -1,7 +1,9 @@
 //! What may be wrong with a fake worker that sends its heartbeats, and how it answers probes.
 
 use super::*;
-use holdfast_proto::control::{CpuProbeResult, Deploy, ProbeReport, ProbeRequest, ProbeResult, WorkerHealth};
+use holdfast_proto::control::{
+    CpuProbeResult, Deploy, HungWork, JobFault, ProbeReport, ProbeRequest, ProbeResult, WorkerHealth,
+};
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Outage {
@@ -15,8 +17,24 @@ pub enum TaskFault {
     Permanent,
 }
 
+/// A command in whose execution a thread hangs.
+#[derive(Debug, Clone)]
+struct HungCommand {
+    since_ms: u64,
+    work: HungWork,
+    attempt: u64,
+    body: Body,
+}
+
 #[derive(Debug, Clone, Default)]
 pub struct FakeHealth {
+    /// The work that hangs on it, and for how long if it ends by itself.
+    pub hangs: Vec<HungWork>,
+    pub hang_ms: Option<u64>,
+    /// Its tasks fail at each checkpoint.
+    pub is_disk_full: bool,
+    hung: Vec<HungCommand>,
+    disk_failures: Vec<JobFault>,
     /// Of connections to its data port, of those that it makes, and of its access to storage.
     pub inbound: Option<Outage>,
     pub outbound: Option<Outage>,
@@ -45,6 +63,14 @@ pub struct FakeHealth {
     probed: Option<(u64, ProbeReport)>,
 }
 
+fn fault_of(attempt: u64) -> JobFault {
+    JobFault {
+        job_id: JOB.to_bytes().to_vec().into(),
+        attempt,
+        ..JobFault::default()
+    }
+}
+
 impl FakeHealth {
     pub(super) fn attached(&mut self) {
         (self.round, self.probed) = (0, None);
@@ -59,6 +85,47 @@ impl FakeHealth {
         self.upload = None;
     }
 
+    /// Keeps a command that hangs, and returns any other.
+    pub(super) fn unless_hung(&mut self, now_ms: u64, body: Body) -> Option<Body> {
+        let (work, attempt) = match &body {
+            Body::Deploy(m) => (HungWork::Deployment, m.attempt),
+            Body::Trigger(m) => (HungWork::Checkpoint, m.attempt),
+            Body::Commit(m) => (HungWork::Commit, m.attempt),
+            _ => return Some(body),
+        };
+        if !self.hangs.contains(&work) {
+            return Some(body);
+        }
+        self.hung.push(HungCommand {
+            since_ms: now_ms,
+            work,
+            attempt,
+            body,
+        });
+        None
+    }
+
+    /// The commands that no longer hang.
+    pub(super) fn resumed(&mut self, now_ms: u64) -> Vec<Body> {
+        let has_ended = |hung: &mut HungCommand| {
+            !self.hangs.contains(&hung.work) || self.hang_ms.is_some_and(|ms| now_ms >= hung.since_ms + ms)
+        };
+        self.hung
+            .extract_if(.., has_ended)
+            .map(|hung| hung.body)
+            .collect()
+    }
+
+    /// Returns the error, which the next heartbeat reports too.
+    pub(super) fn fail_on_disk(&mut self, attempt: AttemptId) -> String {
+        let error = "No space left on device".to_owned();
+        self.disk_failures.push(JobFault {
+            error: error.clone(),
+            ..fault_of(attempt.0)
+        });
+        error
+    }
+
     /// For a heartbeat, which comes every 200 ms.
     pub(super) fn report(&mut self, now_ms: u64) -> WorkerHealth {
         if let Some(percent) = self.busy_at_percent {
@@ -66,9 +133,17 @@ impl FakeHealth {
             self.cpu_ms += 2 * percent;
         }
         self.stalled_ms += 2 * self.stalled_percent;
-        let suspects_storage = self.upload.is_some();
+        let hung = self.hung.iter().filter(|hung| now_ms >= hung.since_ms + 5_000);
+        let hung = hung.map(|hung| JobFault {
+            hung: hung.work.into(),
+            hung_ms: now_ms - hung.since_ms,
+            ..fault_of(hung.attempt)
+        });
+        let job_faults = hung.chain(std::mem::take(&mut self.disk_failures)).collect();
+        let suspects_storage = self.upload.is_some() || !self.hung.is_empty();
         self.upload.take_if(|outage| *outage == Outage::Refuses);
         WorkerHealth {
+            job_faults,
             round_trip_ms: 0,
             clock_offset_ms: 0,
             certificate_expires_ms: None,

@@ -62,9 +62,17 @@ impl LeaderHarness {
             return false;
         }
         let mut busy = false;
+        for body in self.workers[i].health.resumed(now_ms) {
+            // The agent discards the result of a deployment that was cancelled meanwhile.
+            if !matches!(&body, Body::Deploy(m) if Some(m.attempt) != self.attempt()) {
+                self.obey(i, body);
+            }
+        }
         while let Some(body) = self.workers[i].inbox.pop_front() {
             busy = true;
-            self.obey(i, body);
+            if let Some(body) = self.workers[i].health.unless_hung(now_ms, body) {
+                self.obey(i, body);
+            }
         }
         let ends = self.ends;
         let worker = &mut self.workers[i];
@@ -229,6 +237,16 @@ impl LeaderHarness {
                 a.held = m.pause_sources.then(|| a.held.unwrap_or(m.checkpoint));
                 if worker.health.tasks_hang {
                     return;
+                }
+                if let Some(task) = a.tasks.first().filter(|_| worker.health.is_disk_full) {
+                    return worker.outbox.push_back(FromWorker::TaskState {
+                        permanent: false,
+                        job: JOB,
+                        attempt,
+                        task: *task,
+                        status: TaskStatus::Failed,
+                        error: worker.health.fail_on_disk(attempt),
+                    });
                 }
                 worker.health.uploaded(outage);
                 if outage == Some(Outage::Hangs) {
