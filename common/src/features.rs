@@ -267,6 +267,13 @@ pub const ENDED_JOBS: u32 = 5;
 /// also tells sinks which checkpoints a job can still restore.
 pub const ROLLING_FILES: u32 = 5;
 
+/// From this level on a checkpoint may name the objects of earlier ones for a source's splits, and the position of a monitored
+/// file has a checksum of all that was read.
+pub const INCREMENTAL_SPLITS: u32 = 5;
+
+/// Jobs that are planned from this level on read only the partitions that their filters can select.
+pub const PARTITION_PRUNING: u32 = 5;
+
 /// From this level on the leader puts the events of the failover timeline into the log.
 pub const TIMELINE: u32 = 2;
 

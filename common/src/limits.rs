@@ -227,8 +227,8 @@ pub const JOB_TASKS_MAX: u64 = 100_000;
 /// Submitted scripts, and also jobs, that a process plans at the same time. Each may take hundreds of megabytes, and
 /// consensus needs a processor.
 pub const PLANS_AT_ONCE: usize = 2;
-/// Files of one source table; every one has an entry in every checkpoint.
-pub const SOURCE_FILES_MAX: usize = 100_000;
+/// Files of one source table. Its readers keep the position of each in memory, and each subtask lists all of them.
+pub const SOURCE_FILES_MAX: usize = 1_000_000;
 /// Files that one reader of a table with event time reads side by side: each has a buffer and a descriptor. More unread
 /// files hold event time back until they are read.
 pub const SOURCE_FILES_OPEN_MAX: usize = 64;

@@ -15,8 +15,8 @@ use holdfast_dataflow::catalog::{CatalogRequest, CatalogResponse};
 use holdfast_dataflow::compatibility::SourceEdits;
 use holdfast_dataflow::connector::{
     Cells, CommitScope, Committable, ConnectorError, ConnectorRegistry, Lookup, LookupContext, LookupResult,
-    PrepareJob, Readiness, RowKind, Sink, SinkContext, SinkProperties, SinkWriter, Source, SourceContext,
-    SourceLag, SourcePoll, SourceProperties, SourceReader, SplitDemand, SplitState,
+    PrepareJob, Readiness, RowKind, Sink, SinkContext, SinkProperties, SinkWriter, SnapshotChanges, Source,
+    SourceContext, SourceLag, SourcePoll, SourceProperties, SourceReader, SplitDemand, SplitState,
 };
 use holdfast_dataflow::descriptor::ConnectorDescriptor;
 use holdfast_dataflow::graph::TableSpec;
@@ -493,6 +493,10 @@ impl SourceReader for Redacting<Box<dyn SourceReader>> {
 
     fn snapshot(&mut self) -> ConnectorResult<Vec<SplitState>> {
         self.resolved.redact(self.inner.snapshot())
+    }
+
+    fn snapshot_changes(&mut self) -> Option<SnapshotChanges> {
+        self.inner.snapshot_changes()
     }
 
     fn notify_checkpoint_complete(&mut self, checkpoint: CheckpointId) {

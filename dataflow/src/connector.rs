@@ -272,6 +272,26 @@ pub struct SplitState {
     pub finished: bool,
 }
 
+/// How a reader's snapshot has changed. The snapshot consists of numbered entries, in the order of their numbers.
+#[derive(Debug, Clone, Default)]
+pub struct SnapshotChanges {
+    /// The entries that are not listed are gone.
+    pub has_all: bool,
+    /// Those that may have changed.
+    pub entries: Vec<SnapshotEntry>,
+}
+
+/// See [`SnapshotChanges`].
+#[derive(Debug, Clone)]
+pub struct SnapshotEntry {
+    /// It identifies the entry while the reader lives.
+    pub number: usize,
+    /// The index of the first of `states` among [`SourceReader::splits`], if the reader lists it.
+    pub split: Option<usize>,
+    /// None if the entry is gone.
+    pub states: Vec<SplitState>,
+}
+
 /// Rows of one split.
 #[derive(Debug)]
 pub struct SourceBatch {
@@ -421,6 +441,12 @@ pub trait SourceReader: Send {
     /// # Errors
     /// The checkpoint is declined. [`ConnectorError::postponed`] does not count as a failed checkpoint.
     fn snapshot(&mut self) -> Result<Vec<SplitState>, ConnectorError>;
+
+    /// How [`Self::snapshot`] has changed since the last call; the first call has all of it. A reader that may have many
+    /// thousands of splits implements this, and its checkpoints then cost what has changed.
+    fn snapshot_changes(&mut self) -> Option<SnapshotChanges> {
+        None
+    }
 
     /// A checkpoint is complete in the log.
     fn notify_checkpoint_complete(&mut self, _checkpoint: CheckpointId) {}

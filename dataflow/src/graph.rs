@@ -154,6 +154,8 @@ pub struct TableSpec {
     pub has_other_writer: bool,
     /// Columns of PARTITIONED BY in its order, by their indexes in the schema.
     pub partitioned_by: Vec<usize>,
+    /// For a source: the partitions that it need not read. Not part of the fingerprint.
+    pub partition_filter: Option<crate::partition_filter::PartitionFilter>,
     /// METADATA columns: from the index in the schema to Flink's metadata key, like `timestamp` or `value.source.table`. A
     /// sink's schema has no VIRTUAL ones.
     pub metadata: BTreeMap<usize, String>,
@@ -199,6 +201,7 @@ impl Default for TableSpec {
             resnapshot: ResnapshotEffect::Duplicates,
             truncate_events: None,
             partitioned_by: Vec::new(),
+            partition_filter: None,
             metadata: BTreeMap::new(),
             lengths: BTreeMap::new(),
             dead_letter: None,

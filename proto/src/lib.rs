@@ -1,8 +1,10 @@
 //! The protobuf messages that are sent between processes or stored on disk. `proto/generate` generates them from
 //! `proto/proto/*.proto`. The result is committed, so that a build needs no protobuf compiler.
 //!
-//! This crate has only the message types. Receivers interpret and validate them.
+//! Beside the message types, this crate only merges split entries. Receivers interpret and validate messages.
 #![allow(clippy::doc_markdown, clippy::large_enum_variant)]
+
+mod split_entries;
 
 /// Between coordinators and workers.
 pub mod control {

@@ -86,6 +86,8 @@ pub enum StoreRefusal {
     LoginFailed,
     /// The identity is missing a permission.
     AccessDenied,
+    /// The object is in an archive storage class, where it is listed but cannot be read.
+    Archived,
     /// The store has answered a TLS handshake in plain text.
     NoTls,
 }
@@ -169,6 +171,7 @@ impl StoreRefusal {
             }
             "NoSuchBucket" | "ContainerNotFound" => Some(Self::NoSuchBucket),
             "NoSuchUpload" | "InvalidBlockList" | "MultipartUpload not found" => Some(Self::NoSuchUpload),
+            "InvalidObjectState" | "BlobArchived" | "BlobBeingRehydrated" => Some(Self::Archived),
             "RequestTimeTooSkewed" => Some(Self::ClockSkew),
             "401"
             | "AuthenticationFailed"
@@ -188,6 +191,7 @@ impl StoreRefusal {
             Self::ClockSkew => {
                 "; this machine's clock and the store's are more than 15 minutes apart: set the clock"
             }
+            Self::Archived => "; the object is archived, probably by a lifecycle rule: restore it",
             Self::NoTls => {
                 "; the store does not use TLS: write http:// before its endpoint, or on Azure use abfs:// and set \
                  'fs.azure.always.use.https' to false"
@@ -328,6 +332,8 @@ mod tests {
             (400, "ExpiredToken", Some(LoginFailed)),
             (403, "AuthorizationFailure", Some(LoginFailed)),
             (403, "AuthorizationPermissionMismatch", Some(AccessDenied)),
+            (403, "InvalidObjectState", Some(StoreRefusal::Archived)),
+            (409, "BlobArchived", Some(StoreRefusal::Archived)),
             (503, "ServerBusy", None),
         ] {
             let reply = format!(

@@ -7,8 +7,8 @@
 use super::tally::RowTally;
 use holdfast_common::CheckpointId;
 use holdfast_dataflow::connector::{
-    ConnectorError, ConnectorErrorKind, SourceContext, SourceLag, SourcePoll, SourceReader, SplitDemand,
-    SplitState,
+    ConnectorError, ConnectorErrorKind, SnapshotChanges, SnapshotEntry, SourceContext, SourceLag, SourcePoll,
+    SourceReader, SplitDemand, SplitState,
 };
 use holdfast_dataflow::graph::TableSpec;
 use holdfast_dataflow::rejection::RowOrigins;
@@ -242,6 +242,18 @@ impl SourceReader for TruncatingReader {
             splits.extend(self.tally.to_split(self.context.subtask));
         }
         Ok(splits)
+    }
+
+    fn snapshot_changes(&mut self) -> Option<SnapshotChanges> {
+        let mut changes = self.inner.snapshot_changes()?;
+        if self.tally.events.is_enabled() {
+            changes.entries.push(SnapshotEntry {
+                number: usize::MAX,
+                split: None,
+                states: Vec::from_iter(self.tally.to_split(self.context.subtask)),
+            });
+        }
+        Some(changes)
     }
 
     fn notify_checkpoint_complete(&mut self, checkpoint: CheckpointId) {

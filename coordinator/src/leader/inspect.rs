@@ -13,6 +13,7 @@ use holdfast_machine::state::Job;
 use holdfast_proto::snapshot::{Manifest, ObjectRef, SubtaskState};
 use holdfast_storage::{StorageError, check_body};
 use prost::Message;
+use prost::bytes::Bytes;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
@@ -215,24 +216,43 @@ async fn splits(
     };
     let mut splits = Vec::new();
     for part in &vertex.parts {
-        let object = part.part.clone().unwrap_or_default();
-        let found = match &object.content {
-            Some(body) => Ok(body.clone()),
-            None => store.get(&object.path).await,
-        };
-        let body = match found {
-            Err(StorageError::NotFound(_)) => return Ok(None),
-            body => body?,
-        };
-        let (Ok(()), Ok(state)) = (check_body(&object, &body), SubtaskState::decode(body)) else {
+        let body = intact_body(store, &part.part.clone().unwrap_or_default()).await?;
+        let Some(state) = body.and_then(|body| SubtaskState::decode(body).ok()) else {
             return Ok(None);
         };
-        let sources = state.operators.into_iter().filter(|operator| operator.uid == uid);
-        splits.extend(sources.flat_map(|source| source.splits).map(|split| SplitState {
-            split_id: split.split_id,
-            position: split.position.to_vec(),
-            finished: split.finished,
-        }));
+        for mut source in state.operators.into_iter().filter(|operator| operator.uid == uid) {
+            if let Some((pages, recent)) = source.take_stored_splits() {
+                let mut bodies = Vec::new();
+                for page in &pages {
+                    let Some(body) = intact_body(store, page).await? else {
+                        return Ok(None);
+                    };
+                    bodies.push(body);
+                }
+                let Ok(Ok(merged)) = holdfast_runtime::blocking(move || recent.merged_with(bodies)).await
+                else {
+                    return Ok(None);
+                };
+                source.splits = merged;
+            }
+            splits.extend(source.splits.into_iter().map(|split| SplitState {
+                split_id: split.split_id,
+                position: split.position.to_vec(),
+                finished: split.finished,
+            }));
+        }
     }
     Ok(Some(splits))
+}
+
+/// An object's content; `None` if it is missing or corrupt.
+async fn intact_body(store: &dyn Snapshots, object: &ObjectRef) -> Result<Option<Bytes>, StorageError> {
+    let found = match &object.content {
+        Some(body) => Ok(body.clone()),
+        None => store.get(&object.path).await,
+    };
+    match found {
+        Err(StorageError::NotFound(_)) => Ok(None),
+        body => Ok(Some(body?).filter(|body| check_body(object, body).is_ok())),
+    }
 }

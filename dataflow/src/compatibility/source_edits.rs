@@ -12,6 +12,7 @@ use std::collections::BTreeSet;
 const NO_EFFECT: &str = "does not move its stored positions; --reset-source applies it";
 const NEW_OFFSETS: &str = "applies: it skips ahead to those offsets, or starts there in a copy of its data";
 const NEW_END: &str = "applies from its stored positions on";
+const NEW_PARTITIONS: &str = "its partition filter has changed, and it reads the selected partitions that it has skipped so far from their first files on";
 const NEW_SERVER: &str = "may name another server, where its stored positions are not valid";
 const STAYS_BOUNDED: &str =
     "its positions are those of a bounded read, so it may miss new rows; --reset-source starts it over";
@@ -35,6 +36,9 @@ pub struct SourceEdits {
     pub has_new_end: bool,
     /// The source reads its snapshot again ([`crate::resnapshot`]).
     pub resnapshots: bool,
+    /// The source may read partitions that its former [`crate::graph::TableSpec::partition_filter`] has excluded.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub has_new_partitions: bool,
 }
 
 impl SourceEdits {
@@ -58,6 +62,8 @@ impl SourceEdits {
                 .any(|key| source.table.options.contains_key(key)),
             has_new_end: !edited(OptionRole::End).is_empty(),
             resnapshots: false,
+            has_new_partitions: former.partition_filter.is_some()
+                && former.partition_filter != table::partition_filter(&source.table),
         }
     }
 }
@@ -146,7 +152,7 @@ fn loss(
     if !source.bounded && !edits.has_new_end {
         return Some(STAYS_BOUNDED);
     }
-    let reads_on = edits.has_new_end || !edits.added_locations.is_empty();
+    let reads_on = edits.has_new_end || edits.has_new_partitions || !edits.added_locations.is_empty();
     (reads_on && may_be_late && source.watermark.is_some()).then_some(TIME_HAS_ENDED)
 }
 
@@ -156,6 +162,7 @@ fn notes(source: &SourceSpec, former: &TableIdentity, edits: &SourceEdits) -> Ve
         .iter()
         .map(|name| format!("'{name}' is added, and starts where the options say"))
         .collect();
+    notes.extend(edits.has_new_partitions.then(|| NEW_PARTITIONS.to_owned()));
     let own = table::locations(&source.table);
     let removed = former
         .locations

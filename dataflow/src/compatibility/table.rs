@@ -31,6 +31,9 @@ pub struct TableIdentity {
     /// and in a description of release 0.4.0.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub search_path: Option<String>,
+    /// Of a source that does not read all partitions: [`TableSpec::partition_filter`].
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub partition_filter: Option<String>,
 }
 
 impl TableIdentity {
@@ -53,6 +56,7 @@ impl TableIdentity {
             is_list: table.descriptor.location_options.iter().any(is_set_list),
             role_options: Some(role_options(table)),
             search_path: SearchPath::of(table).map(|path| path.digest()),
+            partition_filter: partition_filter(table),
         }
     }
 
@@ -116,6 +120,12 @@ pub(super) fn locations(table: &TableSpec) -> BTreeMap<String, String> {
         }
     }
     locations
+}
+
+/// See [`TableIdentity::partition_filter`].
+pub(super) fn partition_filter(table: &TableSpec) -> Option<String> {
+    let filter = table.partition_filter.as_ref()?;
+    Some(digest([filter.describe().as_str()]))
 }
 
 /// See [`TableIdentity::role_options`].

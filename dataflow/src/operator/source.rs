@@ -67,6 +67,9 @@ impl OperatorProperties for SourceSpec {
     fn explain(&self, context: &ExplainContext<'_>) -> String {
         let bounded = if self.bounded { " bounded" } else { " unbounded" };
         let mut text = format!("Source {}", context.table(&self.table, bounded));
+        if let Some(filter) = &self.table.partition_filter {
+            let _ = write!(text, "; partitions {}", filter.describe());
+        }
         if let Some(computed) = &self.computed {
             let _ = write!(text, "; columns {}", computed.clauses(context));
         }

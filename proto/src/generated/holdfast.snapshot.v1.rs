@@ -18,7 +18,7 @@ pub struct SubtaskState {
     #[prost(uint64, tag = "6")]
     pub bad_records_skipped: u64,
     /// Of what the operators have written; absent in the first release, which is version 1. Version 2 lists keyed objects,
-    /// version 3 runs.
+    /// version 3 runs, version 4 objects with splits.
     #[prost(uint32, tag = "7")]
     pub version: u32,
 }
@@ -52,6 +52,10 @@ pub struct OperatorState {
     /// Present if the objects are runs.
     #[prost(message, optional, tag = "6")]
     pub table: ::core::option::Option<TableState>,
+    /// Present instead of `splits` if the objects hold splits: each is a SplitEntries, the oldest first, and these entries are
+    /// the newest. From feature level 5 on.
+    #[prost(message, optional, tag = "110")]
+    pub recent_splits: ::core::option::Option<SplitEntries>,
     /// What updates of the script have changed about its stored values, as JSON (dataflow/src/compatibility/history.rs).
     #[prost(bytes = "bytes", tag = "75")]
     pub history: ::prost::bytes::Bytes,
@@ -129,6 +133,20 @@ pub struct SplitState {
     pub watermark_ms: i64,
     #[prost(bool, tag = "4")]
     pub finished: bool,
+}
+/// Changes of a source subtask's splits, in the order of their numbers.
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct SplitEntries {
+    #[prost(message, repeated, tag = "1")]
+    pub entries: ::prost::alloc::vec::Vec<SplitEntry>,
+}
+/// It replaces the older entries with its number. One without splits removes them.
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct SplitEntry {
+    #[prost(uint64, tag = "1")]
+    pub number: u64,
+    #[prost(message, repeated, tag = "2")]
+    pub splits: ::prost::alloc::vec::Vec<SplitState>,
 }
 /// Something a sink prepared and that becomes visible only after the checkpoint's log entry.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
@@ -269,10 +287,8 @@ pub struct Savepoint {
     #[prost(string, tag = "3")]
     pub script: ::prost::alloc::string::String,
     #[prost(btree_map = "string, string", tag = "4")]
-    pub settings: ::prost::alloc::collections::BTreeMap<
-        ::prost::alloc::string::String,
-        ::prost::alloc::string::String,
-    >,
+    pub settings:
+        ::prost::alloc::collections::BTreeMap<::prost::alloc::string::String, ::prost::alloc::string::String>,
     /// The job was not stopped with it. Absent in release 0.3.0.
     #[prost(bool, tag = "5")]
     pub job_continues: bool,

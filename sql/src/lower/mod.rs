@@ -13,6 +13,7 @@ mod input;
 pub(crate) mod keyless_joins;
 mod late_filters;
 mod nodes;
+mod partition_pruning;
 mod reads;
 mod retractions;
 mod rewrite;
@@ -28,6 +29,7 @@ use crate::plan::nodes::join::has_rewritten_join;
 use crate::settings;
 use crate::warning::PlanWarning;
 use dag::Dag;
+use datafusion_expr::Expr;
 use emit::EmitStrategy;
 use exec_options::ExecOptions;
 use holdfast_common::config::{Configuration, options};
@@ -39,6 +41,7 @@ use holdfast_dataflow::graph::JobGraph;
 use holdfast_dataflow::zone::Zone;
 use reads::ReadColumns;
 use sink::SinkPath;
+use std::collections::BTreeMap;
 
 /// Builds the operators of a job.
 struct Lowering<'a> {
@@ -46,6 +49,8 @@ struct Lowering<'a> {
     registry: &'a dyn ConnectorRegistry,
     dag: Dag,
     read: ReadColumns,
+    /// By their ids, the sources of partitioned tables with their columns, as expressions over the physical ones.
+    partitioned: BTreeMap<usize, Vec<Expr>>,
     /// `table.local-time-zone`.
     zone: Zone,
     exec_options: ExecOptions,
@@ -129,6 +134,7 @@ pub(crate) fn lower(
         registry,
         dag: Dag::default(),
         read,
+        partitioned: BTreeMap::new(),
         zone,
         exec_options: match is_batch {
             true => ExecOptions::of(config)?.without_ttl(),
@@ -151,6 +157,7 @@ pub(crate) fn lower(
     }
     warnings.append(&mut lowering.emit.warnings);
     let mut dag = lowering.dag;
+    partition_pruning::mark(&mut dag, &lowering.partitioned);
     dag.absorb_projections();
     warnings.extend(ttl_warnings::warnings(
         &dag,

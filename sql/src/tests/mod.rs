@@ -16,6 +16,7 @@ mod kernels;
 mod levels;
 mod lines;
 mod non_deterministic;
+mod partition_pruning;
 mod persistent;
 mod reference;
 mod repeated_rows;

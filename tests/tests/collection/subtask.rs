@@ -97,7 +97,7 @@ impl Subtask {
             uid: "values".to_owned(),
             keyed: Some(self.table.capture().unwrap()),
             operator: Vec::new(),
-            splits: Vec::new(),
+            splits: Default::default(),
         };
         CapturedState {
             operators: vec![operator],

@@ -9,8 +9,8 @@
 use holdfast_common::{CheckpointId, JobId};
 use holdfast_dataflow::compatibility::SourceEdits;
 use holdfast_dataflow::connector::{
-    ConnectorError, Lookup, LookupContext, Replay, Source, SourceContext, SourceLag, SourcePoll,
-    SourceProperties, SourceReader, SplitDemand, SplitState, Wake,
+    ConnectorError, Lookup, LookupContext, Replay, SnapshotChanges, Source, SourceContext, SourceLag,
+    SourcePoll, SourceProperties, SourceReader, SplitDemand, SplitState, Wake,
 };
 use holdfast_dataflow::rejection::RowOrigins;
 use holdfast_dataflow::resnapshot::TruncateSinks;
@@ -212,6 +212,10 @@ impl SourceReader for PausableReader {
 
     fn snapshot(&mut self) -> Result<Vec<SplitState>, ConnectorError> {
         self.reader.snapshot()
+    }
+
+    fn snapshot_changes(&mut self) -> Option<SnapshotChanges> {
+        self.reader.snapshot_changes()
     }
 
     fn notify_checkpoint_complete(&mut self, checkpoint: CheckpointId) {

@@ -3,19 +3,20 @@
 use crate::flow::cell::RowCounts;
 use crate::state::capture::TableCapture;
 use crate::state::runs::write::{RunSink, write_runs};
+use crate::state::splits::CapturedSplits;
 use crate::state::{KeyedCapture, StateError, collect};
 use holdfast_dataflow::connector::SinkState;
-use holdfast_proto::snapshot::{
-    KeyGroupState, KeyedObject, OperatorState, SplitState, SubtaskState, TableState,
-};
+use holdfast_proto::snapshot::{KeyGroupState, KeyedObject, OperatorState, SubtaskState, TableState};
 
 /// Version of a subtask's state as a whole. Its operators have versions of their own for what they write.
 pub const STATE_VERSION: u32 = 1;
 
 /// Version of a state that lists keyed objects. A build that would overlook the list refuses the version.
 const OBJECTS_VERSION: u32 = 2;
-/// Version of a state that lists runs: the newest that this build reads.
-pub const RUNS_VERSION: u32 = 3;
+/// Version of a state that lists runs.
+const RUNS_VERSION: u32 = 3;
+/// Version of a state that lists objects with splits: the newest that this build reads.
+pub const SPLITS_VERSION: u32 = 4;
 
 /// Where an operator's keyed state has gone.
 pub enum WrittenKeyed {
@@ -54,7 +55,7 @@ pub struct CapturedOperator {
     /// A sink's state, which is stored in the place of [`Self::operator`].
     pub sink: Option<SinkState>,
     /// Where splits go on, for sources.
-    pub splits: Vec<SplitState>,
+    pub splits: CapturedSplits,
     /// What updates have changed about its stored values.
     pub history: Vec<u8>,
 }
@@ -90,11 +91,19 @@ impl CapturedState {
     ) -> Result<SubtaskState, StateError> {
         let operators = self.operators.into_iter().map(|o| {
             let written = o.keyed.map(|capture| keep(&o.uid, capture)).transpose()?;
-            let (keyed, objects, table) = match written {
+            let (keyed, mut objects, table) = match written {
                 None => (Vec::new(), Vec::new(), None),
                 Some(WrittenKeyed::Chunks(chunks)) => (chunks, Vec::new(), None),
                 Some(WrittenKeyed::Objects(objects)) => (Vec::new(), objects, None),
                 Some(WrittenKeyed::Runs(runs, table)) => (Vec::new(), runs, Some(table)),
+            };
+            let (splits, recent_splits) = match o.splits {
+                CapturedSplits::Stored(pages, recent) => {
+                    // A source has no keyed state.
+                    objects = pages;
+                    (Vec::new(), Some(recent))
+                }
+                other => (other.into_whole()?, None),
             };
             let of_operator = |object| KeyedObject {
                 uid: o.uid.clone(),
@@ -106,12 +115,14 @@ impl CapturedState {
                 table,
                 uid: o.uid,
                 operator: o.sink.map_or(o.operator, |encode| encode()).into(),
-                splits: o.splits,
+                splits,
+                recent_splits,
                 history: o.history.into(),
             })
         });
         let operators: Vec<OperatorState> = operators.collect::<Result<_, StateError>>()?;
         let version_of = |operator: &OperatorState| match operator {
+            _ if operator.recent_splits.is_some() => SPLITS_VERSION,
             OperatorState { table: Some(_), .. } => RUNS_VERSION,
             _ if !operator.objects.is_empty() => OBJECTS_VERSION,
             _ => STATE_VERSION,

@@ -68,7 +68,9 @@ pub use api::{
     Deployment, EngineConfig, EngineEvent, EngineEvents, ErrorHandling, KeyedObjects, RestoreState,
     SlotLocation, StateChunks, VertexRestore,
 };
-pub use capture::{CapturedOperator, CapturedState, RUNS_VERSION, STATE_VERSION, WrittenKeyed, write_table};
+pub use capture::{
+    CapturedOperator, CapturedState, SPLITS_VERSION, STATE_VERSION, WrittenKeyed, write_table,
+};
 pub use error::EngineError;
 pub use restore::VertexState;
 

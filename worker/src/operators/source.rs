@@ -9,17 +9,21 @@ use super::watermark_alignment::AlignedSubtask;
 use super::watermark_holder::{EventTimeSlot, HolderTracker, SourceClock};
 use super::window::WindowEnds;
 use super::{Calc, FailedRows, NO_WATERMARK, OperatorError};
+
+use crate::state::splits::{CapturedSplits, SplitLayers};
 use arrow::array::ArrayRef;
 use arrow::buffer::NullBuffer;
 use holdfast_common::CheckpointId;
 use holdfast_common::inject::{self, bugs};
 use holdfast_common::limits::BATCH_ROWS;
-use holdfast_dataflow::connector::{ConnectorError, SourcePoll, SourceReader, SplitDemand};
+use holdfast_dataflow::connector::{
+    self, ConnectorError, SnapshotChanges, SourcePoll, SourceReader, SplitDemand,
+};
 use holdfast_dataflow::expr::RuntimeContext;
 use holdfast_dataflow::operator::{SourceSpec, WatermarkSpec};
 use holdfast_dataflow::resnapshot::SnapshotMarker;
 use holdfast_dataflow::rows::RowBatch;
-use holdfast_proto::snapshot::SplitState;
+use holdfast_proto::snapshot::{SplitEntry, SplitState};
 use std::collections::{BTreeMap, VecDeque};
 use std::time::Duration;
 
@@ -57,8 +61,10 @@ pub struct SourceHead {
     window_ends: WindowEnds,
     /// Watermarks of a restore by split, for splits that the reader has not listed yet.
     restored: BTreeMap<String, i64>,
-    /// The index of each split that the last snapshot had, and of those since.
+    /// The index of each split that the last snapshot had, and of those since. Empty once there are `layers`.
     numbers: BTreeMap<String, usize>,
+    /// The last snapshot, if the reader reports its changes.
+    layers: Option<SplitLayers>,
     /// The most rows that a poll asks for.
     batch_rows: usize,
     interval_ms: u64,
@@ -75,7 +81,7 @@ pub struct SourceHead {
     /// The origins of the last batch's rows that have not been passed on.
     origins: Option<BatchOrigins>,
     /// For a seeded bug: what the last checkpoint saved.
-    saved: Vec<SplitState>,
+    saved: CapturedSplits,
 }
 
 /// A reader's rows in the table's schema.
@@ -123,6 +129,7 @@ impl SourceHead {
                 .map(|s| (s.split_id.clone(), s.watermark_ms))
                 .collect(),
             numbers: BTreeMap::new(),
+            layers: None,
             batch_rows: BATCH_ROWS,
             interval_ms: u64::try_from(timing.watermark_interval.as_millis()).unwrap_or(u64::MAX),
             checked_at_ms: None,
@@ -133,7 +140,7 @@ impl SourceHead {
             waiting_ms: 0,
             held: VecDeque::new(),
             origins: None,
-            saved: Vec::new(),
+            saved: CapturedSplits::default(),
         };
         // A finished split never speaks again: that it no longer counts must be known from the start.
         let finished: BTreeMap<&str, bool> = restored
@@ -197,7 +204,9 @@ impl SourceHead {
         for name in self.reader.splits_from(self.marks.len()) {
             let watermark_ms = self.restored.get(&name).copied().unwrap_or(NO_WATERMARK);
             let finished = finished.get(name.as_str()).copied().unwrap_or(false);
-            self.numbers.insert(name, self.marks.len());
+            if self.layers.is_none() {
+                self.numbers.insert(name, self.marks.len());
+            }
             self.marks.add(watermark_ms, finished, self.waited_ms);
         }
     }
@@ -479,17 +488,40 @@ impl SourceHead {
     ///
     /// # Errors
     /// If the reader cannot snapshot its positions.
-    pub fn snapshot(&mut self) -> Result<Vec<SplitState>, ConnectorError> {
+    pub fn snapshot(&mut self) -> Result<CapturedSplits, ConnectorError> {
         if inject::bug(bugs::SOURCE_OFFSET_AHEAD)
             && let Ok(SourcePoll::Batch(batch)) = self.reader.poll(BATCH_ROWS)
         {
             let _ = self.take(batch.split, batch.rows.into());
         }
-        let states = self.positions()?;
+        let states = match self.reader.snapshot_changes() {
+            Some(changes) => self.changed_positions(changes)?,
+            None => CapturedSplits::Whole(self.positions()?),
+        };
         if inject::bug(bugs::SOURCE_OFFSET_BEHIND) {
             return Ok(std::mem::replace(&mut self.saved, states));
         }
         Ok(states)
+    }
+
+    fn changed_positions(&mut self, changes: SnapshotChanges) -> Result<CapturedSplits, ConnectorError> {
+        self.numbers.clear();
+        let entries = changes.entries.into_iter().map(|entry| {
+            let mut listed_ms = entry.split.map(|split| self.marks.of(split));
+            let splits = entry.states.into_iter().map(|state| {
+                let restored_ms = self.restored.get(&state.split_id).copied();
+                stored(state, listed_ms.take().max(restored_ms).unwrap_or(NO_WATERMARK))
+            });
+            SplitEntry {
+                number: entry.number as u64,
+                splits: splits.collect(),
+            }
+        });
+        let layers = self.layers.get_or_insert_default();
+        layers.apply(entries, changes.has_all);
+        layers
+            .capture()
+            .map_err(|error| ConnectorError::conflict(error.to_string()).caused_by(error))
     }
 
     fn positions(&mut self) -> Result<Vec<SplitState>, ConnectorError> {
@@ -508,12 +540,7 @@ impl SourceHead {
                     .map(|i| self.marks.of(*i))
                     .or_else(|| self.restored.get(&state.split_id).copied())
                     .unwrap_or(NO_WATERMARK);
-                SplitState {
-                    split_id: state.split_id,
-                    position: state.position.into(),
-                    watermark_ms,
-                    finished: state.finished,
-                }
+                stored(state, watermark_ms)
             })
             .collect())
     }
@@ -532,6 +559,15 @@ impl SourceHead {
     /// A checkpoint is complete in the log.
     pub fn notify_checkpoint_complete(&mut self, checkpoint: CheckpointId) {
         self.reader.notify_checkpoint_complete(checkpoint);
+    }
+}
+
+fn stored(state: connector::SplitState, watermark_ms: i64) -> SplitState {
+    SplitState {
+        split_id: state.split_id,
+        position: state.position.into(),
+        watermark_ms,
+        finished: state.finished,
     }
 }
 

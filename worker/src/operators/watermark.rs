@@ -2,7 +2,8 @@
 //! waits for input. While it is busy or backpressured the splits are not polled, so they cannot become idle.
 
 use super::{END_WATERMARK, NO_WATERMARK};
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
+use std::ops::Bound::{Excluded, Unbounded};
 use std::time::Duration;
 
 /// A split that may bring more.
@@ -35,6 +36,8 @@ pub struct SplitWatermarks {
     /// Of every split.
     marks_ms: Vec<i64>,
     live: BTreeMap<usize, ActiveSplit>,
+    /// The same splits in the order of their watermarks. A batch must not cost as much as a table has unread files.
+    by_mark: BTreeSet<(i64, usize)>,
     /// All that have ended, taken together: as active as the last of them was.
     ended: Option<ActiveSplit>,
     /// The greatest of all splits.
@@ -71,6 +74,7 @@ impl SplitWatermarks {
         Self {
             marks_ms: Vec::new(),
             live: BTreeMap::new(),
+            by_mark: BTreeSet::new(),
             ended: None,
             furthest_ms: NO_WATERMARK,
             row_spacing_ms: None,
@@ -92,6 +96,7 @@ impl SplitWatermarks {
             first_ms: NO_WATERMARK,
         };
         self.live.insert(split, live);
+        self.by_mark.insert((watermark_ms, split));
         if finished {
             self.finish(split);
         }
@@ -108,7 +113,11 @@ impl SplitWatermarks {
         let Some(mark_ms) = self.marks_ms.get_mut(split) else {
             return;
         };
-        *mark_ms = (*mark_ms).max(watermark_ms.unwrap_or(NO_WATERMARK));
+        let before_ms = *mark_ms;
+        *mark_ms = before_ms.max(watermark_ms.unwrap_or(NO_WATERMARK));
+        if *mark_ms > before_ms && self.by_mark.remove(&(before_ms, split)) {
+            self.by_mark.insert((*mark_ms, split));
+        }
         self.furthest_ms = self.furthest_ms.max(*mark_ms);
         if let Some(active) = self.live.get_mut(&split).or(self.ended.as_mut()) {
             active.last_active_ms = now_ms;
@@ -168,6 +177,7 @@ impl SplitWatermarks {
     /// A split has finished.
     pub fn finish(&mut self, split: usize) {
         if let Some(last) = self.live.remove(&split) {
+            self.by_mark.remove(&(self.of(split), split));
             self.ended = Some(match self.ended.take() {
                 None => last,
                 Some(before) => ActiveSplit {
@@ -198,8 +208,9 @@ impl SplitWatermarks {
     /// Pauses the splits whose watermark is beyond a limit, and resumes the others. A pause does not count as silence.
     pub fn pause_beyond(&mut self, limit_ms: i64, now_ms: u64) {
         let former_ms = std::mem::replace(&mut self.limit_ms, limit_ms);
-        for (number, split) in &mut self.live {
-            if self.marks_ms[*number] > limit_ms.min(former_ms) {
+        let beyond = (Excluded((limit_ms.min(former_ms), usize::MAX)), Unbounded);
+        for (_, number) in self.by_mark.range(beyond) {
+            if let Some(split) = self.live.get_mut(number) {
                 split.last_active_ms = now_ms;
             }
         }
@@ -220,13 +231,17 @@ impl SplitWatermarks {
     /// Whether any split is paused.
     #[must_use]
     pub fn any_paused(&self) -> bool {
-        self.live.keys().any(|split| self.of(*split) > self.limit_ms)
+        self.by_mark
+            .last()
+            .is_some_and(|(mark_ms, _)| *mark_ms > self.limit_ms)
     }
 
     /// Whether there are unfinished splits, and all of them are paused.
     #[must_use]
     pub fn all_paused(&self) -> bool {
-        !self.live.is_empty() && self.live.keys().all(|split| self.of(*split) > self.limit_ms)
+        self.by_mark
+            .first()
+            .is_some_and(|(mark_ms, _)| *mark_ms > self.limit_ms)
     }
 
     /// Overrules [`Self::tick`] for the splits whose silence is known, unless they are paused.
@@ -258,21 +273,9 @@ impl SplitWatermarks {
     /// What the subtask's watermark is as long as only `split` brings rows.
     #[must_use]
     pub fn beside(&self, split: usize) -> SplitContribution {
-        let mut others_ms = i64::MAX;
-        let others = self
-            .live
-            .iter()
-            .rev()
-            .filter(|(at, other)| **at != split && !other.idle);
-        for (other, _) in others {
-            others_ms = others_ms.min(self.of(*other));
-            // Nothing that the split brings moves the subtask. Of thousands of files, most have not been opened.
-            if others_ms <= self.reached_ms {
-                break;
-            }
-        }
+        let least = self.active_from(NO_WATERMARK).find(|(_, other)| *other != split);
         SplitContribution {
-            others_ms,
+            others_ms: least.map_or(i64::MAX, |(mark_ms, _)| mark_ms),
             reached_ms: self.reached_ms,
         }
     }
@@ -287,12 +290,15 @@ impl SplitWatermarks {
     /// has none yet counts only with `counts_unread`. With no such split everything has been read, and the furthest one counts.
     #[must_use]
     pub fn least_ms(&self, counts_unread: bool) -> i64 {
-        let active = self.live.iter().filter(|(_, split)| !split.idle);
-        let marks = active.map(|(split, _)| self.of(*split));
-        let least = marks
-            .filter(|mark_ms| counts_unread || *mark_ms != NO_WATERMARK)
-            .min();
-        self.reached_ms.max(least.unwrap_or(self.furthest_ms))
+        let least = self.active_from(NO_WATERMARK + i64::from(!counts_unread)).next();
+        self.reached_ms
+            .max(least.map_or(self.furthest_ms, |(mark_ms, _)| mark_ms))
+    }
+
+    /// The splits that are neither finished nor idle with their watermarks, from `from_ms` upwards.
+    fn active_from(&self, from_ms: i64) -> impl Iterator<Item = (i64, usize)> {
+        let marks = self.by_mark.range((from_ms, 0)..).copied();
+        marks.filter(|(_, split)| self.live.get(split).is_some_and(|live| !live.idle))
     }
 
     /// Advances the subtask's watermark, and returns it. A split that has none yet holds it where it is.

@@ -13,6 +13,7 @@ mod restore;
 pub mod retained;
 pub mod runs;
 pub mod spill;
+pub mod splits;
 mod store;
 pub mod table;
 pub mod values;

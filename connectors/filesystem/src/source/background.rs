@@ -8,11 +8,12 @@ use super::objects::ObjectFiles;
 use super::split::millis;
 use super::table::FileTable;
 use holdfast_dataflow::connector::{
-    ConnectorError, SourceContext, SourcePoll, SourceReader, SplitDemand, SplitState, Wake,
+    ConnectorError, SnapshotChanges, SnapshotEntry, SourceContext, SourcePoll, SourceReader, SplitDemand,
+    SplitState, Wake,
 };
 use holdfast_dataflow::rejection::{Rejected, RejectionPolicy, Rejections, RowOrigins};
 use holdfast_runtime::io_pool;
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::mpsc::{Receiver, Sender, SyncSender, TryRecvError, channel, sync_channel};
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
@@ -20,20 +21,39 @@ use std::time::Duration;
 /// Results that wait for the slot. The reader learns of watermarks and pauses so many polls late.
 const POLLS_AHEAD: usize = 4;
 
-/// A reader whose snapshot consists of entries that can be taken one by one. A whole snapshot after each poll would cost as much
-/// as the table has files.
+/// A reader whose snapshot consists of entries that can be taken one by one. A whole snapshot after each poll, or for each
+/// checkpoint, would cost as much as the table has files.
 pub(super) trait DetachableReader: SourceReader {
     /// All entries, in the order of a snapshot.
     fn entries(&self) -> Vec<usize>;
 
     /// The entries that may have changed since the last call; `None` for all.
-    fn take_changed(&mut self) -> Option<Vec<usize>>;
+    fn take_changed(&mut self) -> Option<BTreeSet<usize>>;
 
     /// What a snapshot has of an entry.
     fn states(&mut self, entry: usize) -> Vec<SplitState>;
 
+    /// The split that an entry is reading.
+    fn split_of(&self, entry: usize) -> usize;
+
     /// The splits among which event time chooses.
     fn candidates(&self) -> Vec<usize>;
+
+    /// How the entries have changed since the last call.
+    fn take_changes(&mut self) -> SnapshotChanges {
+        let changed = self.take_changed();
+        let has_all = changed.is_none();
+        let numbers = changed.map_or_else(|| self.entries(), Vec::from_iter);
+        let entries = numbers.into_iter().map(|number| SnapshotEntry {
+            number,
+            split: Some(self.split_of(number)),
+            states: self.states(number),
+        });
+        SnapshotChanges {
+            has_all,
+            entries: entries.collect(),
+        }
+    }
 }
 
 /// What the slot wanted at its last poll.
@@ -46,9 +66,7 @@ struct ReaderDemand {
 
 /// How the reader has changed.
 struct ReaderChanges {
-    /// Entries that are not in `states` are gone.
-    has_all: bool,
-    states: Vec<(usize, Vec<SplitState>)>,
+    snapshot: SnapshotChanges,
     new_splits: Vec<String>,
     candidates: Vec<usize>,
 }
@@ -138,18 +156,10 @@ impl ReaderThread {
     }
 
     fn changes(&mut self, has_event_time: bool) -> ReaderChanges {
-        let changed = self.reader.take_changed();
-        let has_all = changed.is_none();
-        let entries = changed.unwrap_or_else(|| self.reader.entries());
-        let states = entries
-            .into_iter()
-            .map(|entry| (entry, self.reader.states(entry)));
-        let states = states.collect();
         let new_splits = self.reader.splits_from(self.listed);
         self.listed += new_splits.len();
         ReaderChanges {
-            has_all,
-            states,
+            snapshot: self.reader.take_changes(),
             new_splits,
             candidates: if has_event_time {
                 self.reader.candidates()
@@ -178,7 +188,9 @@ pub(super) struct BackgroundReader {
     /// `None` while the reader runs.
     wait: Option<ReaderWait>,
     has_ended: bool,
-    states: BTreeMap<usize, Vec<SplitState>>,
+    entries: BTreeMap<usize, SnapshotEntry>,
+    /// See [`DetachableReader::take_changed`].
+    changed: Option<BTreeSet<usize>>,
     /// By the numbers of the splits. That of a finished one is kept until the next poll.
     names: BTreeMap<usize, String>,
     just_finished: Option<usize>,
@@ -226,7 +238,8 @@ impl BackgroundReader {
                 demand: no_demand,
             }),
             has_ended: false,
-            states: BTreeMap::new(),
+            entries: BTreeMap::new(),
+            changed: None,
             names: BTreeMap::new(),
             just_finished: None,
             listed: 0,
@@ -243,10 +256,16 @@ impl BackgroundReader {
     }
 
     fn apply(&mut self, changes: ReaderChanges) {
-        if changes.has_all {
-            self.states.clear();
+        if changes.snapshot.has_all {
+            self.entries.clear();
+            self.changed = None;
         }
-        self.states.extend(changes.states);
+        for entry in changes.snapshot.entries {
+            if let Some(changed) = &mut self.changed {
+                changed.insert(entry.number);
+            }
+            self.entries.insert(entry.number, entry);
+        }
         for name in changes.new_splits {
             self.names.insert(self.listed, name);
             self.listed += 1;
@@ -354,7 +373,23 @@ impl SourceReader for BackgroundReader {
     }
 
     fn snapshot(&mut self) -> Result<Vec<SplitState>, ConnectorError> {
-        let states = self.states.values().flatten().cloned().collect();
-        Ok(self.table.snapshot_of(states))
+        let states = self.entries.values().flat_map(|entry| &entry.states);
+        Ok(self.table.snapshot_of(states.cloned().collect()))
+    }
+
+    fn snapshot_changes(&mut self) -> Option<SnapshotChanges> {
+        let changed = self.changed.replace(BTreeSet::new());
+        let entries = match &changed {
+            Some(numbers) => numbers
+                .iter()
+                .filter_map(|number| self.entries.get(number))
+                .cloned()
+                .collect(),
+            None => self.entries.values().cloned().collect(),
+        };
+        Some(self.table.snapshot_changes_of(SnapshotChanges {
+            has_all: changed.is_none(),
+            entries,
+        }))
     }
 }

@@ -33,3 +33,15 @@ pub(super) fn report_removed(context: &SourceContext, path: &Path, position: &st
     let example = || format!("{}: read up to {position}", path.display());
     context.warnings.report(what, 1, example);
 }
+
+/// Reports that a file which was read has other content now, and counts as a new file.
+pub(super) fn report_read_again(context: &SourceContext, path: &Path) {
+    let what = "files that were replaced after they had been read, and are read again";
+    let example = || {
+        format!(
+            "{}: the rows of both versions count; write new rows to a new file",
+            path.display()
+        )
+    };
+    context.warnings.report(what, 1, example);
+}

@@ -5,20 +5,20 @@
 //! subtask recognises it after a rename. An immutable object keeps its name, so that decides.
 
 use super::background::DetachableReader;
-use super::bad_input::{SKIP_FILE, reject, report_removed};
+use super::bad_input::{SKIP_FILE, reject, report_read_again, report_removed};
 use super::file::{FileStat, SourcePath};
 use super::monitor::GONE_FILES_MAX;
 use super::objects::Prefetch;
 use super::position::{FileIdentity, FilePosition, FileSegment, LISTED};
+use super::scan_schedule::ScanSchedule;
 use super::segments::{Segmentation, file_of, id_of, owner, segment_of, stem_of};
-use super::split::millis;
 use super::table::{FileListing, FileTable, ListedFile};
 use crate::io_error;
 use arrow::datatypes::Fields;
 use arrow::record_batch::RecordBatch;
-use holdfast_base::monotonic_time::MonotonicTime;
 use holdfast_dataflow::connector::{
-    ConnectorError, SourceBatch, SourceContext, SourcePoll, SourceReader, SplitDemand, SplitState,
+    ConnectorError, SnapshotChanges, SourceBatch, SourceContext, SourcePoll, SourceReader, SplitDemand,
+    SplitState,
 };
 use holdfast_dataflow::rejection::RowOrigins;
 use holdfast_formats::{
@@ -54,12 +54,11 @@ pub(super) struct BinaryReader {
     finished: VecDeque<usize>,
     /// All files of a monitored directory at the last scan, so that unchanged ones are not opened again.
     seen: BTreeMap<String, ScannedFile>,
-    time: MonotonicTime,
-    next_scan_ms: u64,
+    scans: ScanSchedule,
     /// Of the last batch.
     origins: Option<RowOrigins>,
     /// See [`DetachableReader::take_changed`].
-    changed: Option<Vec<usize>>,
+    changed: Option<BTreeSet<usize>>,
 }
 
 struct BinarySplit {
@@ -131,8 +130,7 @@ impl BinaryReader {
             unfinished: BTreeMap::new(),
             finished: VecDeque::new(),
             seen: BTreeMap::new(),
-            time: MonotonicTime::default(),
-            next_scan_ms: 0,
+            scans: ScanSchedule::default(),
             origins: None,
             changed: None,
         };
@@ -270,7 +268,7 @@ impl BinaryReader {
             return Ok(());
         };
         if let Some(changed) = &mut self.changed {
-            changed.push(number);
+            changed.insert(number);
         }
         let opened = reading(&split.path, || {
             open(
@@ -311,7 +309,7 @@ impl BinaryReader {
         if let (Some(split), Some(slot)) = (self.splits.get(&number), self.unfinished.get_mut(&number)) {
             *slot = None;
             self.seen.remove(split.name());
-            self.next_scan_ms = 0;
+            self.scans.request();
         }
     }
 
@@ -324,7 +322,7 @@ impl BinaryReader {
             return Ok(None);
         };
         if let Some(changed) = &mut self.changed {
-            changed.push(number);
+            changed.insert(number);
         }
         for _ in 0..REJECTED_PER_POLL_MAX {
             let first_row = file.rows_before + split.position.offset + 1;
@@ -554,7 +552,12 @@ impl BinaryReader {
         match self.unfinished.get(&number) {
             // It can be read to its end as long as it is open.
             Some(Some(_)) => {}
-            None => split.position.is_gone |= !is_being_written,
+            None => {
+                if replacement.is_some() && !is_being_written && !split.position.is_gone {
+                    report_read_again(&self.context, &split.path);
+                }
+                split.position.is_gone |= !is_being_written;
+            }
             // Nothing was read of it: if it comes back, it is new.
             Some(None) if split.position.offset == 0 => {
                 self.splits.remove(&number);
@@ -624,17 +627,16 @@ impl BinaryReader {
 
     /// Scans if that is due. Returns the time until the next scan.
     fn watch(&mut self, interval: Duration) -> Result<Duration, ConnectorError> {
-        let longest_ms = millis(interval).saturating_mul(2).max(1_000);
-        let mut now_ms = self.time.at(self.context.clock.now_ms(), longest_ms);
-        if now_ms >= self.next_scan_ms {
-            self.scan(now_ms)?;
+        if self
+            .scans
+            .is_due(self.context.clock.now_ms(), interval, !self.unfinished.is_empty())
+        {
+            self.scan(self.scans.now_ms())?;
             self.changed = None;
             self.prefetch_unread();
-            // A large directory takes longer than its interval.
-            now_ms = self.time.at(self.context.clock.now_ms(), longest_ms);
-            self.next_scan_ms = now_ms.saturating_add(millis(interval));
+            self.scans.scanned(self.context.clock.now_ms(), interval);
         }
-        Ok(Duration::from_millis(self.next_scan_ms - now_ms))
+        Ok(self.scans.wait())
     }
 }
 
@@ -705,6 +707,11 @@ impl SourceReader for BinaryReader {
             .collect();
         Ok(self.table.snapshot_of(states))
     }
+
+    fn snapshot_changes(&mut self) -> Option<SnapshotChanges> {
+        let changes = self.take_changes();
+        Some(self.table.snapshot_changes_of(changes))
+    }
 }
 
 /// An entry is the number of a split.
@@ -713,8 +720,8 @@ impl DetachableReader for BinaryReader {
         self.splits.keys().copied().collect()
     }
 
-    fn take_changed(&mut self) -> Option<Vec<usize>> {
-        self.changed.replace(Vec::new())
+    fn take_changed(&mut self) -> Option<BTreeSet<usize>> {
+        self.changed.replace(BTreeSet::new())
     }
 
     fn states(&mut self, number: usize) -> Vec<SplitState> {
@@ -724,6 +731,10 @@ impl DetachableReader for BinaryReader {
             finished: !self.unfinished.contains_key(&number),
         });
         state.into_iter().collect()
+    }
+
+    fn split_of(&self, number: usize) -> usize {
+        number
     }
 
     fn candidates(&self) -> Vec<usize> {

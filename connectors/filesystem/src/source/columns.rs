@@ -155,6 +155,11 @@ impl ColumnSources {
             .map_err(|reason| ConnectorError::data(format!("{path}: {reason}")).caused_by(reason))
     }
 
+    /// The value that a partition column has in these folders, if they have a valid one.
+    pub(super) fn partition_value(&self, folders: &str, field: &Field) -> Option<ArrayRef> {
+        self.of_folder(folders, field).ok()
+    }
+
     fn of_folder(&self, folders: &str, field: &Field) -> Result<ArrayRef, ColumnError> {
         let name = field.name();
         let Some(mut value) = value_in(folders, name) else {

@@ -1,7 +1,8 @@
 //! The `filesystem` source: a file or a directory, local or in a store, read once or monitored.
 //!
-//! `table` lists the files. `text_reader` reads text formats through `stream` and `split`; `binary_reader` reads Parquet and
-//! Avro. `assignment` and `segments` divide a bounded table among subtasks; `monitor` follows files that grow, move or vanish.
+//! `table` lists the files, except in the partitions that `pruning` excludes. `text_reader` reads text formats through `stream`
+//! and `split`; `binary_reader` reads Parquet and Avro. `assignment` and `segments` divide a bounded table among subtasks;
+//! `monitor` follows files that grow, move or vanish.
 //!
 //! The readers get all bytes through `file`. If those are in `objects`, `background` runs the reader off the slot's thread.
 
@@ -19,7 +20,10 @@ mod line_locator;
 mod monitor;
 mod objects;
 mod position;
+mod pruning;
+mod refusal;
 mod replay;
+mod scan_schedule;
 mod segment_boundary;
 mod segments;
 mod split;

@@ -8,17 +8,20 @@
 //! With several subtasks, the hash of a file's first line decides which one reads it, because its name may change. An
 //! immutable object keeps its name, so that decides, and no other subtask fetches it.
 
-use super::bad_input::report_removed;
+use super::bad_input::{report_read_again, report_removed};
 use super::file::{FileStat, SourcePath};
 use super::fingerprint::{ContentMatch, content_match, first_line, is_copy_of};
 use super::objects::Prefetch;
 use super::position::{FileIdentity, FilePosition};
 use super::segments::{file_of, stem_of};
 use super::split::FileSplit;
+use super::stream::text_before;
 use super::table::{FileListing, ListedFile};
 use super::text_reader::TextFileReader;
+use holdfast_common::features::INCREMENTAL_SPLITS;
 use holdfast_dataflow::connector::{ConnectorError, SplitState};
 use std::collections::{BTreeMap, BTreeSet};
+use std::path::Path;
 
 /// Files that are gone and still remembered, should they come back. Each new file takes the place of the oldest one, so that
 /// the files of a directory that is unmounted for a while are not forgotten.
@@ -27,6 +30,10 @@ pub(super) const GONE_FILES_MAX: usize = 10_000;
 /// Bytes that are not the same in two files by chance. A file that begins with so many of another and has its name is that file:
 /// programs write a file again when something is added to it, and keep the old one under another name.
 const DISTINCTIVE_BYTES: u64 = 256;
+
+/// Files in other directories that one file is compared with because of their names. Every partition of a table may have a
+/// file of the same name.
+const NAMESAKES_MAX: usize = 16;
 
 /// How a file is found that is no longer as it was.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -110,8 +117,12 @@ impl TextFileReader {
             lost = self.find_grown(lost, &mut free)?;
         }
         for index in lost {
-            let is_replaced = free.contains_key(self.splits[index].name());
-            self.handle_missing(index, is_replaced)?;
+            let name = self.splits[index].name().to_owned();
+            let replacement = free.get(&name).map(|found| found.stat);
+            match replacement {
+                Some(stat) if self.adopt_rewritten(index, stat)? => drop(free.remove(&name)),
+                _ => self.handle_missing(index, replacement)?,
+            }
         }
         if !unread.is_empty() {
             let originals = self.originals();
@@ -139,14 +150,18 @@ impl TextFileReader {
                 alike.push(name.clone());
             }
         }
-        let copies = self
-            .splits
-            .iter()
-            .filter(|split| split.is_copy && !split.is_dropped);
-        let copies: Vec<String> = copies.map(|split| split.name().to_owned()).collect();
+        let (mut copies, mut others) = (NameIndex::default(), NameIndex::default());
+        if !lost.is_empty() && strategy == MatchStrategy::SameContent {
+            let splits = self
+                .splits
+                .iter()
+                .filter(|split| split.is_copy && !split.is_dropped);
+            copies = NameIndex::of(splits.map(FileSplit::name));
+            others = NameIndex::of(free.keys().map(String::as_str));
+        }
         let mut left = Vec::new();
         for index in lost {
-            let mut names = candidates(&self.splits[index], free, strategy, &copies);
+            let mut names = candidates(&self.splits[index], free, strategy, &copies, &others);
             let mark = self.splits[index].last_seen().map(|stat| strategy.mark(stat));
             let marked = mark.and_then(|mark| by_mark.get(&mark));
             names.extend(marked.into_iter().flatten().cloned());
@@ -255,10 +270,16 @@ impl TextFileReader {
         let is_replaced =
             found.path.is_immutable() && !found.path.has_same_tag(found.stat, position.mtime_ns);
         if is_replaced && split.finished && !has_grown && !is_resumed {
-            let what = "objects that were replaced by one with the same size and end, and are not read again";
-            self.context
-                .warnings
-                .report(what, 1, || found.path.display().to_string());
+            let is_same =
+                |known| text_before(&found.path, position.offset).is_some_and(|text| text.checksum == known);
+            if !position.checksum.is_some_and(is_same) {
+                let what =
+                    "objects that were replaced by one with the same size and end, and are not read again";
+                self.context
+                    .warnings
+                    .report(what, 1, || found.path.display().to_string());
+            }
+            position.mtime_ns = found.stat.mtime_ns;
         }
         if !split.finished || !(has_grown || is_resumed) || self.is_starting {
             return Ok(());
@@ -282,6 +303,48 @@ impl TextFileReader {
         Ok(())
     }
 
+    /// Whether the new version of a compressed or UTF-16 file has the text that was read, as when the same bytes are uploaded
+    /// again. Only all of its text can show that.
+    fn adopt_rewritten(&mut self, index: usize, stat: FileStat) -> Result<bool, ConnectorError> {
+        let split = &mut self.splits[index];
+        let position = &split.position;
+        if position.tail.is_some()
+            || position.is_gone
+            || self.open.contains_key(&index)
+            || first_line(&split.path, &*self.format, &*self.decoder)? != position.first_line()
+        {
+            return Ok(false);
+        }
+        let Some(text) = text_before(&split.path, position.offset) else {
+            return Ok(false);
+        };
+        let has_grown = split.finished && !text.is_all;
+        let is_same = match position.checksum {
+            Some(known) => known == text.checksum,
+            None => split.finished && text.is_all && stat.size == position.size,
+        };
+        if !is_same || (has_grown && (position.mid_line || !split.path.is_immutable())) {
+            return Ok(false);
+        }
+        if position.checksum.is_none() {
+            let what =
+                "files that were replaced by one with the same size and first row, and are not read again";
+            self.context
+                .warnings
+                .report(what, 1, || split.path.display().to_string());
+        }
+        if has_grown && self.is_starting {
+            // The next scan adds the split.
+            return Ok(true);
+        }
+        split.adopt(stat);
+        if has_grown {
+            split.continue_after_append(self.listed);
+            self.listed += 1;
+        }
+        Ok(true)
+    }
+
     /// A file of which nothing was read is still there.
     fn find_unread(
         &mut self,
@@ -299,8 +362,8 @@ impl TextFileReader {
         Ok(())
     }
 
-    /// A file is neither where it was nor anywhere else.
-    fn handle_missing(&mut self, index: usize, is_replaced: bool) -> Result<(), ConnectorError> {
+    /// A file is neither where it was nor anywhere else. `replacement` has its name now.
+    fn handle_missing(&mut self, index: usize, replacement: Option<FileStat>) -> Result<(), ConnectorError> {
         let split = &self.splits[index];
         let position = &split.position;
         if self.open.contains_key(&index) || position.is_gone {
@@ -312,10 +375,12 @@ impl TextFileReader {
             return Ok(());
         }
         let is_coded = position.tail.is_none();
-        if is_coded
-            && is_replaced
-            && first_line(&split.path, &*self.format, &*self.decoder)? == position.first_line()
-        {
+        let is_replaced = replacement.is_some();
+        let is_object = split.path.is_immutable();
+        let begins_alike = is_replaced
+            && !is_object
+            && first_line(&split.path, &*self.format, &*self.decoder)? == position.first_line();
+        if is_coded && begins_alike {
             return Err(ConnectorError::data(format!(
                 "file '{}' was changed after it had been read to its end ({} bytes): files that are compressed or in UTF-16 must \
                  be complete when they appear",
@@ -340,6 +405,9 @@ impl TextFileReader {
             } else {
                 return Err(self.missing(split.name(), position));
             }
+        } else if replacement.is_some_and(|stat| stat.size > 0) && (is_object || begins_alike) {
+            // Elsewhere a name is used again for other rows, as by a log that is emptied.
+            report_read_again(&self.context, &split.path);
         }
         self.splits[index].position.is_gone = true;
         self.end_split(index);
@@ -393,6 +461,7 @@ impl TextFileReader {
             };
             let position = FilePosition {
                 identity: Some(identity),
+                checksum: (self.context.feature_level >= INCREMENTAL_SPLITS).then_some(0),
                 ..FilePosition::default()
             };
             self.push(id, found.path, position, false).is_copy = is_copy;
@@ -476,23 +545,25 @@ impl TextFileReader {
                 originals.entry(name).or_default().push(split.path.clone());
             }
         }
+        for paths in originals.values_mut() {
+            paths.sort_unstable_by(|a, b| Path::cmp(a, b));
+        }
         originals
     }
 }
 
-/// Files that could be a lost one by their names. `copies`: those that looked like copies while the original was there.
+/// Files that could be a lost one by their names. `copies` looked like copies while the original was there, and `others` has
+/// the names of `free`.
 fn candidates(
     split: &FileSplit,
     free: &FileListing,
     strategy: MatchStrategy,
-    copies: &[String],
+    copies: &NameIndex,
+    others: &NameIndex,
 ) -> Vec<String> {
     let mut names = Vec::new();
-    let is_copy =
-        |name: &&String| strategy == MatchStrategy::SameContent && is_named_after(name, split.name());
     let Some(own) = free.get(split.name()) else {
-        names.extend(copies.iter().filter(is_copy).cloned());
-        return names;
+        return copies.named_after(split.name());
     };
     let is_own_object = split
         .last_seen()
@@ -510,7 +581,7 @@ fn candidates(
     }
     if is_own_object {
         // Emptied in place after what was in it was copied.
-        names.extend(free.keys().filter(is_copy).cloned());
+        names.extend(others.named_after(split.name()));
     }
     names
 }
@@ -528,9 +599,17 @@ type OriginalFiles = BTreeMap<String, Vec<SourcePath>>;
 fn is_copy(found: &ListedFile, originals: &OriginalFiles) -> Result<bool, ConnectorError> {
     let name = found.path.file_name().unwrap_or_default().to_string_lossy();
     let beginnings = (1..=name.len()).filter_map(|length| name.get(..length));
-    for original in beginnings.filter_map(|name| originals.get(name)).flatten() {
-        if **original != *found.path && is_copy_of(found, original)? {
-            return Ok(true);
+    for (name, paths) in beginnings.filter_map(|name| originals.get_key_value(name)) {
+        let mut compared = &paths[..];
+        if paths.len() > NAMESAKES_MAX {
+            let sibling = found.path.with_file_name(name);
+            let place = paths.binary_search_by(|path| Path::cmp(path, &sibling));
+            compared = place.map_or(&[][..], |place| &paths[place..=place]);
+        }
+        for original in compared {
+            if **original != *found.path && is_copy_of(found, original)? {
+                return Ok(true);
+            }
         }
     }
     Ok(false)
@@ -540,9 +619,44 @@ fn base_name(name: &str) -> &str {
     name.rsplit_once('/').map_or(name, |(_, base)| base)
 }
 
-/// As `old/app.log.1` is after `app.log`.
-fn is_named_after(name: &str, original: &str) -> bool {
-    name != original && base_name(name).starts_with(base_name(original))
+/// Finds files by the beginnings of their names.
+#[derive(Default)]
+struct NameIndex {
+    names: BTreeSet<String>,
+    /// Each with its name without directories first.
+    by_base: BTreeSet<(String, String)>,
+}
+
+impl NameIndex {
+    fn of<'a>(names: impl Iterator<Item = &'a str>) -> Self {
+        let names: BTreeSet<String> = names.map(str::to_owned).collect();
+        let by_base = names
+            .iter()
+            .map(|name| (base_name(name).to_owned(), name.clone()))
+            .collect();
+        Self { names, by_base }
+    }
+
+    /// The files that are named after another, as `old/app.log.1` is after `app.log`: all beside it, and some elsewhere.
+    fn named_after(&self, original: &str) -> Vec<String> {
+        let base = base_name(original);
+        let beside = self
+            .names
+            .range(original.to_owned()..)
+            .take_while(|name| name.starts_with(original));
+        let anywhere = self.by_base.range((base.to_owned(), String::new())..);
+        let anywhere = anywhere
+            .take_while(|(other, _)| other.starts_with(base))
+            .map(|(_, name)| name);
+        let elsewhere = anywhere
+            .filter(|name| !name.starts_with(original))
+            .take(NAMESAKES_MAX);
+        let names = beside.chain(elsewhere);
+        names
+            .filter(|name| *name != original && base_name(name).starts_with(base))
+            .cloned()
+            .collect()
+    }
 }
 
 impl MatchStrategy {

@@ -19,6 +19,7 @@ const WAITING: u8 = 1 << 3;
 const IDENTITY: u8 = 1 << 4;
 const MOVED: u8 = 1 << 5;
 const GONE: u8 = 1 << 6;
+const CHECKSUM: u8 = 1 << 7;
 
 /// Position of the next record.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -44,6 +45,8 @@ pub(super) struct FilePosition {
     pub waiting: Option<PendingSegments>,
     /// Of a monitored file: what it is known by.
     pub identity: Option<FileIdentity>,
+    /// Of a monitored file: the CRC-32C of all text before the offset, unless it was found below feature level 5.
+    pub checksum: Option<u32>,
     /// Of a monitored file: it was read, and has disappeared since.
     pub is_gone: bool,
     /// Of a monitored file: its name, if it is no longer the one that the split is called by.
@@ -89,6 +92,7 @@ impl Default for FilePosition {
             segment: None,
             waiting: None,
             identity: None,
+            checksum: None,
             is_gone: false,
             moved_to: None,
         }
@@ -122,6 +126,7 @@ impl FilePosition {
         let more = flag(SEGMENT, self.segment.is_some())
             | flag(WAITING, self.waiting.is_some())
             | flag(IDENTITY, self.identity.is_some())
+            | flag(CHECKSUM, self.checksum.is_some())
             | flag(GONE, self.is_gone)
             | flag(MOVED, self.moved_to.is_some());
         out.push(if more == 0 { VERSION } else { VERSION_WITH_MORE });
@@ -148,6 +153,7 @@ impl FilePosition {
             out.extend_from_slice(&identity.first_line.to_le_bytes());
             out.extend_from_slice(&identity.object.to_le_bytes());
         }
+        out.extend(self.checksum.into_iter().flat_map(u32::to_le_bytes));
         out.extend_from_slice(self.moved_to.as_deref().unwrap_or_default().as_bytes());
         out
     }
@@ -199,6 +205,9 @@ impl FilePosition {
                 first_line: u64::from_le_bytes(take(rest)?),
                 object: u64::from_le_bytes(take(rest)?),
             });
+        }
+        if flags & CHECKSUM != 0 {
+            position.checksum = Some(u32::from_le_bytes(take(rest)?));
         }
         if flags & MOVED != 0 {
             position.moved_to = Some(String::from_utf8(std::mem::take(rest).to_vec()).ok()?);
@@ -253,7 +262,7 @@ mod tests {
         let segmentation = || any::<(u64, u32)>().prop_map(|(unit, count)| Segmentation { unit, count });
         let segment = prop::option::of((segmentation(), any::<u64>(), any::<u32>()));
         let waiting = prop::option::of((segmentation(), prop::collection::vec(any::<u32>(), 0..5)));
-        let identity = any::<(Option<(u64, u64)>, bool)>();
+        let identity = any::<(Option<(u64, u64)>, bool, Option<u32>)>();
         let moved_to = prop::option::of("[a-zü/]{1,9}");
         (common, segment, waiting, identity, moved_to).prop_map(
             |(common, segment, waiting, identity, moved_to)| {
@@ -276,6 +285,7 @@ mod tests {
                         segments,
                     }),
                     is_gone: identity.1,
+                    checksum: identity.2,
                     identity: identity
                         .0
                         .map(|(first_line, object)| FileIdentity { first_line, object }),

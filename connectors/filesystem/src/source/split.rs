@@ -40,8 +40,6 @@ pub(super) struct FileSplit {
     pub(super) is_copy: bool,
     /// Monitored files: another subtask reads it, or it was evicted.
     pub(super) is_dropped: bool,
-    /// Monitored files: not before this time.
-    pub(super) idle_until_ms: u64,
     /// Monitored files: what the file looked like when it was last opened, and since when.
     seen: Option<(FileStat, u64)>,
     /// Unchanged for an interval: the file is at its end if that is a line's.
@@ -74,7 +72,6 @@ impl FileSplit {
             found: None,
             is_copy: false,
             is_dropped: false,
-            idle_until_ms: 0,
             seen: None,
             unchanged: complete,
             complete,
@@ -102,6 +99,15 @@ impl FileSplit {
     pub(super) fn looks_like(&self, stat: FileStat) -> bool {
         let has_grown = self.finished && self.position.size != stat.size;
         !self.position.is_gone && !has_grown && self.last_seen() == Some(stat)
+    }
+
+    /// A monitored file is another version with the same text before the position.
+    pub(super) fn adopt(&mut self, stat: FileStat) {
+        self.found = Some(stat);
+        (self.position.size, self.position.mtime_ns) = (stat.size, stat.mtime_ns);
+        if let Some(identity) = &mut self.position.identity {
+            identity.object = stat.object;
+        }
     }
 
     /// Notes what a monitored file looks like now. `false` if there is nothing to read in it yet.
@@ -161,6 +167,10 @@ impl FileSplit {
         }
         // A byte order mark is not a line.
         self.position.mid_line = decoded.lines > 0 && stream.window().get(decoded.bytes - 1) != Some(&b'\n');
+        if let Some(checksum) = &mut self.position.checksum {
+            let text = self.line_ends.swapped(&stream.window()[..decoded.bytes]);
+            *checksum = crc32c::crc32c_append(*checksum, &text);
+        }
         stream.advance(decoded.bytes);
         self.position.offset = stream.offset();
         self.position.line += decoded.lines;

@@ -409,21 +409,44 @@ impl TextStream {
     }
 }
 
+/// Opens a file, and moves through its text up to an offset; `None` if it has none there, or cannot be read.
+fn read_up_to(path: &SourcePath, offset: u64, mut visit: impl FnMut(&[u8])) -> Option<TextStream> {
+    let (mut stream, _) = TextStream::open(path, &FilePosition::default()).ok()?;
+    stream.read_ahead();
+    while stream.offset < offset {
+        if stream.window().is_empty() && stream.fill(String::new).ok()? == 0 {
+            return None;
+        }
+        let left = usize::try_from(offset - stream.offset).unwrap_or(usize::MAX);
+        let length = left.min(stream.window().len());
+        visit(&stream.window()[..length]);
+        stream.advance(length);
+    }
+    Some(stream)
+}
+
 /// Whether a file still has the text before a position in compressed or UTF-16 input, as after a later line was fixed.
 pub(super) fn has_text_tail(path: &SourcePath, position: &FilePosition) -> bool {
-    let text_tail = || {
-        let (mut stream, _) = TextStream::open(path, &FilePosition::default()).ok()?;
-        stream.read_ahead();
-        while stream.offset < position.offset {
-            if stream.window().is_empty() && stream.fill(String::new).ok()? == 0 {
-                return None;
-            }
-            let left = usize::try_from(position.offset - stream.offset).unwrap_or(usize::MAX);
-            stream.advance(left.min(stream.window().len()));
-        }
-        stream.text_tail()
-    };
+    let text_tail = || read_up_to(path, position.offset, |_| {})?.text_tail();
     position.text_tail.is_some() && text_tail() == position.text_tail
+}
+
+/// A file's text before an offset.
+pub(super) struct TextPrefix {
+    /// As [`FilePosition::checksum`].
+    pub(super) checksum: u32,
+    /// The text ends there.
+    pub(super) is_all: bool,
+}
+
+/// `None` if the text is shorter, or cannot be read.
+pub(super) fn text_before(path: &SourcePath, offset: u64) -> Option<TextPrefix> {
+    let mut checksum = 0;
+    let mut stream = read_up_to(path, offset, |text| {
+        checksum = crc32c::crc32c_append(checksum, text)
+    })?;
+    let is_all = stream.window().is_empty() && stream.fill(String::new).is_ok_and(|read| read == 0);
+    Some(TextPrefix { checksum, is_all })
 }
 
 fn check_same(

@@ -7,7 +7,9 @@ use super::columns::ColumnSources;
 use super::file::{FileStat, SourcePath, stat_of};
 use super::objects::ObjectFiles;
 use super::position::{FilePosition, LISTED};
-use super::segments::{SEGMENT_BYTES, file_of};
+use super::pruning::{FolderSelection, PartitionPruner, splits_of_new_partitions};
+use super::refusal::{NO_WILDCARDS, RefusedReader, has_wildcard, too_many_files, unexpanded_wildcard};
+use super::segments::{SEGMENT_BYTES, file_of, owner};
 use super::text_reader::TextFileReader;
 use crate::io_error;
 use crate::options::TableOptions;
@@ -15,8 +17,10 @@ use crate::partition::PartitionColumns;
 use crate::path::{TablePath, TableStore, require_level};
 use holdfast_base::snapshot_rows::SnapshotRisk;
 use holdfast_common::limits::SOURCE_FILES_MAX;
+use holdfast_dataflow::compatibility::SourceEdits;
 use holdfast_dataflow::connector::{
-    Changelog, ConnectorError, Source, SourceContext, SourceProperties, SourceReader, SplitState,
+    Changelog, ConnectorError, ConnectorErrorKind, Replay, SnapshotChanges, SnapshotEntry, Source,
+    SourceContext, SourceProperties, SourceReader, SplitState,
 };
 use holdfast_dataflow::graph::TableSpec;
 use holdfast_dataflow::resnapshot::SnapshotSupport;
@@ -51,6 +55,10 @@ pub(super) struct FileTable {
     /// Size at which a file is cut.
     pub(super) segment_bytes: u64,
     pattern: Option<Regex>,
+    /// `None` if all partitions are read.
+    pruner: Option<Arc<PartitionPruner>>,
+    /// The restored splits in pruned partitions that this reader carries from checkpoint to checkpoint.
+    pruned: Vec<SplitState>,
     pub(super) snapshot_risk: SnapshotRisk,
 }
 
@@ -91,10 +99,16 @@ impl FileSource {
                 )?),
             ),
         };
+        let origins = ColumnSources::new(table, &options, &partitioning, &mut format)?;
+        let pruner = table.partition_filter.clone().map(|filter| PartitionPruner {
+            filter,
+            origins: origins.clone(),
+            root: root.to_string_lossy().into_owned(),
+        });
         Ok(Self {
             table: FileTable {
                 root: SourcePath::local(root),
-                origins: ColumnSources::new(table, &options, &partitioning, &mut format)?,
+                origins,
                 partitioning,
                 monitor,
                 segment_bytes: if table.needs_order {
@@ -103,6 +117,8 @@ impl FileSource {
                     SEGMENT_BYTES
                 },
                 pattern,
+                pruner: pruner.map(Arc::new),
+                pruned: Vec::new(),
                 snapshot_risk: SnapshotRisk::of(table),
             },
             location,
@@ -111,7 +127,7 @@ impl FileSource {
     }
 
     /// Each reader of a store has its own listing, and its own blocks that are read ahead.
-    fn table_for_reader(&self) -> Result<Arc<FileTable>, ConnectorError> {
+    fn table_for_reader(&self) -> Result<FileTable, ConnectorError> {
         let mut table = self.table.clone();
         if let Some(location) = &self.location {
             table.root = SourcePath::remote(
@@ -120,7 +136,67 @@ impl FileSource {
                 table.monitor.is_some(),
             );
         }
-        Ok(Arc::new(table))
+        Ok(table)
+    }
+
+    fn start_reader(
+        &self,
+        mut table: FileTable,
+        context: SourceContext,
+        mut restored: Vec<SplitState>,
+    ) -> Result<Box<dyn SourceReader>, ConnectorError> {
+        let is_first_start = restored.is_empty();
+        table.pruned = table.take_pruned(&mut restored);
+        table
+            .pruned
+            .retain(|split| owner(file_of(&split.split_id), 0, context.parallelism) == context.subtask);
+        if !is_first_start && restored.is_empty() && table.monitor.is_none() {
+            restored.push(listed());
+        }
+        let table = Arc::new(table);
+        let start = |context: SourceContext| -> Result<Box<dyn DetachableReader>, ConnectorError> {
+            let table = table.clone();
+            Ok(match self.format.clone() {
+                FileCodec::Text(format) => Box::new(TextFileReader::new(table, format, context, restored)?),
+                FileCodec::Binary(format) => Box::new(BinaryReader::new(table, format, context, restored)?),
+            })
+        };
+        let Some(objects) = table.root.objects() else {
+            let reader: Box<dyn SourceReader> = start(context)?;
+            return Ok(reader);
+        };
+        let warnings = (context.subtask == 0).then(|| Arc::clone(&context.warnings));
+        let reader = BackgroundReader::start(table.clone(), context, start)?;
+        let is_glob = objects.is_prefix_empty() && has_wildcard(&table.root);
+        if table.monitor.is_some() {
+            if let Some(warnings) = warnings.filter(|_| is_glob) {
+                warnings.report("monitored paths with wildcards that name no file", 1, || {
+                    format!("{}: {NO_WILDCARDS}", table.root.display())
+                });
+            }
+            return Ok(Box::new(reader));
+        }
+        if let Some(warnings) = warnings {
+            for path in objects.empty_open_files()? {
+                let what = "files that a writer still has open, and that are read as empty";
+                warnings.report(what, 1, || {
+                    format!(
+                        "{}: start the job after the file is closed, or set 'source.monitor-interval'",
+                        path.display()
+                    )
+                });
+            }
+        }
+        if is_first_start && is_glob {
+            return Err(unexpanded_wildcard(&table.root));
+        }
+        if is_first_start && objects.is_prefix_empty() {
+            return Err(ConnectorError::io(format!(
+                "cannot read '{}': there is no such file, and none below it",
+                table.root.display()
+            )));
+        }
+        Ok(Box::new(reader))
     }
 
     /// Cuts files into smaller segments.
@@ -152,8 +228,26 @@ impl Source for FileSource {
         }
     }
 
-    fn check_replay(&self, replay: &holdfast_dataflow::connector::Replay) -> Result<(), ConnectorError> {
-        super::replay::check(&*self.table_for_reader()?, &self.format, replay)
+    fn check_replay(&self, replay: &Replay) -> Result<(), ConnectorError> {
+        let mut replay = replay.clone();
+        for splits in replay.from.iter_mut().chain(&mut replay.to) {
+            self.table.take_pruned(splits);
+        }
+        super::replay::check(&self.table_for_reader()?, &self.format, &replay)
+    }
+
+    fn adapt_splits(
+        &self,
+        _context: &SourceContext,
+        mut restored: Vec<SplitState>,
+        edits: &SourceEdits,
+    ) -> Result<Vec<SplitState>, ConnectorError> {
+        // A monitored table finds them by itself.
+        if edits.has_new_partitions && self.table.monitor.is_none() {
+            let files = self.table_for_reader()?.files()?;
+            restored.extend(splits_of_new_partitions(&restored, files.keys()));
+        }
+        Ok(restored)
     }
 
     fn reader(
@@ -168,39 +262,13 @@ impl Source for FileSource {
             context.parallelism = 1;
         }
         let table = self.table_for_reader()?;
-        let is_first_start = restored.is_empty();
-        let start = |context: SourceContext| -> Result<Box<dyn DetachableReader>, ConnectorError> {
-            let table = table.clone();
-            Ok(match self.format.clone() {
-                FileCodec::Text(format) => Box::new(TextFileReader::new(table, format, context, restored)?),
-                FileCodec::Binary(format) => Box::new(BinaryReader::new(table, format, context, restored)?),
-            })
-        };
-        let Some(objects) = table.root.objects() else {
-            let reader: Box<dyn SourceReader> = start(context)?;
-            return Ok(reader);
-        };
-        require_level(context.feature_level, &table.root.to_string_lossy())?;
-        let warnings = (context.subtask == 0).then(|| Arc::clone(&context.warnings));
-        let reader = BackgroundReader::start(table.clone(), context, start)?;
-        if let Some(warnings) = warnings.filter(|_| self.table.monitor.is_none()) {
-            for path in objects.empty_open_files()? {
-                let what = "files that a writer still has open, and that are read as empty";
-                warnings.report(what, 1, || {
-                    format!(
-                        "{}: start the job after the file is closed, or set 'source.monitor-interval'",
-                        path.display()
-                    )
-                });
-            }
+        if table.root.is_remote() {
+            require_level(context.feature_level, &table.root.to_string_lossy())?;
         }
-        if is_first_start && self.table.monitor.is_none() && objects.is_prefix_empty() {
-            return Err(ConnectorError::io(format!(
-                "cannot read '{}': there is no such file, and none below it",
-                table.root.display()
-            )));
+        match self.start_reader(table, context, restored) {
+            Err(error) if error.kind == ConnectorErrorKind::Definition => Ok(Box::new(RefusedReader(error))),
+            reader => reader,
         }
-        Ok(Box::new(reader))
     }
 }
 
@@ -255,9 +323,12 @@ impl FileTable {
 
     fn local_files(&self) -> Result<FileListing, ConnectorError> {
         let mut all = DirectoryWalk::default();
-        let metadata = std::fs::metadata(&*self.root).map_err(|e| io_error("read", &self.root, e))?;
+        let metadata = std::fs::metadata(&*self.root).map_err(|error| match error.kind() {
+            std::io::ErrorKind::NotFound if has_wildcard(&self.root) => unexpanded_wildcard(&self.root),
+            _ => io_error("read", &self.root, error),
+        })?;
         if metadata.is_dir() {
-            self.walk(&self.root, "", 0, &mut all)?;
+            self.walk(&self.root, "", 0, self.pruner.as_deref(), &mut all)?;
         } else if metadata.is_file() {
             all.files.extend([self.own_file(stat_of(&metadata))]);
         } else {
@@ -281,7 +352,7 @@ impl FileTable {
         let mut all = DirectoryWalk::default();
         let partitioning = self.partitioning.clone();
         let enters = move |name: &str, depth: usize| !partitioning.is_hidden(name, depth);
-        objects.list(enters, |name, stat| {
+        objects.list(Arc::new(enters), self.pruner.clone(), |name, stat| {
             let mut parts = name.split('/').enumerate();
             if parts.any(|(depth, part)| self.partitioning.is_hidden(part, depth)) {
                 return Ok(false);
@@ -291,16 +362,37 @@ impl FileTable {
         Ok(all.files)
     }
 
+    fn take_pruned(&self, splits: &mut Vec<SplitState>) -> Vec<SplitState> {
+        self.pruner
+            .as_ref()
+            .map_or_else(Vec::new, |pruner| pruner.take_pruned(splits))
+    }
+
+    /// What a checkpoint holds beside the splits of a reader.
+    fn other_states(&self, has_splits: bool) -> impl Iterator<Item = SplitState> {
+        let listed = (!has_splits && self.monitor.is_none()).then(listed);
+        self.pruned.iter().cloned().chain(listed)
+    }
+
     /// What a checkpoint holds of a reader whose splits have these states.
     pub(super) fn snapshot_of(&self, mut states: Vec<SplitState>) -> Vec<SplitState> {
-        if states.is_empty() && self.monitor.is_none() {
-            states.push(SplitState {
-                split_id: LISTED.to_owned(),
-                position: FilePosition::default().encode(),
-                finished: true,
-            });
-        }
+        states.extend(self.other_states(!states.is_empty()));
         states
+    }
+
+    /// How that has changed, if the reader's splits have changed so.
+    pub(super) fn snapshot_changes_of(&self, mut changes: SnapshotChanges) -> SnapshotChanges {
+        if changes.has_all {
+            let others = self.other_states(!changes.entries.is_empty());
+            // No reader has so many entries of its own.
+            let numbered = others.zip(usize::MAX / 2..).map(|(state, number)| SnapshotEntry {
+                number,
+                split: None,
+                states: vec![state],
+            });
+            changes.entries.extend(numbered);
+        }
+        changes
     }
 
     /// Whether a read has failed only because a monitored object was replaced or deleted. The caller then deals with it.
@@ -338,6 +430,7 @@ impl FileTable {
         directory: &Path,
         prefix: &str,
         depth: u32,
+        pruner: Option<&PartitionPruner>,
         all: &mut DirectoryWalk,
     ) -> Result<(), ConnectorError> {
         if depth > DEPTH_MAX {
@@ -361,7 +454,14 @@ impl FileTable {
             let path = entry.path();
             let name = format!("{prefix}{file_name}");
             match std::fs::metadata(&path) {
-                Ok(m) if m.is_dir() => self.walk(&path, &format!("{name}/"), depth + 1, all)?,
+                Ok(m) if m.is_dir() => {
+                    let folder = format!("{name}/");
+                    match pruner.map_or(FolderSelection::Everything, |pruner| pruner.select(&folder)) {
+                        FolderSelection::Nothing => {}
+                        FolderSelection::Partial => self.walk(&path, &folder, depth + 1, pruner, all)?,
+                        FolderSelection::Everything => self.walk(&path, &folder, depth + 1, None, all)?,
+                    }
+                }
                 Ok(m) if m.is_file() => {
                     self.add(name, SourcePath::local(path), stat_of(&m), all)?;
                 }
@@ -385,10 +485,7 @@ impl FileTable {
         let is_wanted = self.wanted(&path);
         all.wanted += usize::from(is_wanted);
         if all.wanted > SOURCE_FILES_MAX {
-            return Err(ConnectorError::io(format!(
-                "'{}' contains more than {SOURCE_FILES_MAX} files, the limit of a source table",
-                self.root.display()
-            )));
+            return Err(too_many_files(&self.root));
         }
         let may_be_renamed = self.monitor.is_some() && !self.root.is_immutable();
         let is_kept = is_wanted || (may_be_renamed && all.files.len() < 2 * SOURCE_FILES_MAX);
@@ -409,6 +506,15 @@ impl FileTable {
         self.pattern
             .as_ref()
             .is_none_or(|p| p.is_match(&path.to_string_lossy()))
+    }
+}
+
+/// The split [`LISTED`].
+fn listed() -> SplitState {
+    SplitState {
+        split_id: LISTED.to_owned(),
+        position: FilePosition::default().encode(),
+        finished: true,
     }
 }
 

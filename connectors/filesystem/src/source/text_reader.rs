@@ -17,26 +17,25 @@ use super::fingerprint::first_line;
 use super::header::{failure, preamble, report_warning};
 use super::objects::Prefetch;
 use super::position::{FileIdentity, FilePosition};
-use super::split::{FileSplit, millis};
+use super::scan_schedule::ScanSchedule;
+use super::split::FileSplit;
 use super::stream::TextStream;
 use super::table::{FileListing, FileTable};
-use holdfast_base::monotonic_time::MonotonicTime;
 use holdfast_base::snapshot_rows::SnapshotWarning;
 use holdfast_common::features::FILE_TEXT_TAIL;
 use holdfast_common::limits::{SOURCE_FILES_OPEN_MAX, SOURCE_POLL_BYTES_MAX};
 use holdfast_dataflow::connector::{
-    ConnectorError, SourceBatch, SourceContext, SourcePoll, SourceReader, SplitDemand, SplitState,
+    ConnectorError, SnapshotChanges, SourceBatch, SourceContext, SourcePoll, SourceReader, SplitDemand,
+    SplitState,
 };
 use holdfast_dataflow::rejection::RowOrigins;
 use holdfast_dataflow::resnapshot::SnapshotMarker;
 use holdfast_formats::{BadRecord, Consumed, LineEnds, ParseFailure, TextCodec, TextDecoder};
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
-/// Between two polls of a monitored table at least so much time counts, however short its interval.
-const STEP_MS: u64 = 1_000;
 /// A poll skips so many rejected records however few rows it wants: one without rows is followed by a pause.
 const REJECTED_PER_POLL_MIN: usize = 256;
 
@@ -62,15 +61,16 @@ pub(super) struct TextFileReader {
     pub(super) others: BTreeMap<String, FileStat>,
     /// The splits were not listed yet: those of the checkpoint must be listed before others replace them.
     pub(super) is_starting: bool,
-    time: MonotonicTime,
-    /// At this poll.
-    now_ms: u64,
-    /// Files at rest wait for it, too: those that have grown are known before more is read, or their rows would be late.
-    next_scan_ms: u64,
+    /// The indexes of the splits that are neither finished nor at rest, in the order in which they are read.
+    readable: VecDeque<usize>,
+    /// Files at rest wait for the next scan: those that have grown are known before more is read, or their rows would be late.
+    scans: ScanSchedule,
+    /// The last poll has found something to do.
+    has_backlog: bool,
     /// Of the last batch.
     origins: Option<RowOrigins>,
     /// See [`DetachableReader::take_changed`].
-    changed: Option<Vec<usize>>,
+    changed: Option<BTreeSet<usize>>,
     /// Whether the next record is a truncate event whose first [`SourcePoll::Marker`] was returned.
     has_announced_truncate: bool,
 }
@@ -109,9 +109,9 @@ impl TextFileReader {
             finished: VecDeque::new(),
             others: BTreeMap::new(),
             is_starting: true,
-            time: MonotonicTime::default(),
-            now_ms: 0,
-            next_scan_ms: 0,
+            readable: VecDeque::new(),
+            scans: ScanSchedule::default(),
+            has_backlog: false,
             origins: None,
             changed: None,
             has_announced_truncate: false,
@@ -120,6 +120,7 @@ impl TextFileReader {
             reader.restore_watched(restored)?;
             reader.scan()?;
             reader.is_starting = false;
+            reader.queue_unfinished();
             return Ok(reader);
         }
         let files = reader.files()?;
@@ -128,35 +129,35 @@ impl TextFileReader {
             true => reader.assign_files(&files)?,
             false => reader.assign_restored(restored, &files)?,
         }
-        reader.prefetch_unread();
+        reader.queue_unfinished();
         Ok(reader)
     }
 
-    /// Tells a store which files are opened next.
-    fn prefetch_unread(&self) {
-        if !self.table.root.is_remote() {
-            return;
-        }
-        let unopened = self.readable().filter(|index| !self.open.contains_key(index));
-        let mut splits: Vec<&FileSplit> = unopened.map(|index| &self.splits[index]).collect();
+    /// Makes all unfinished splits readable, and tells a store which files are opened next.
+    fn queue_unfinished(&mut self) {
+        let mut indexes: Vec<usize> = (0..self.splits.len())
+            .filter(|index| !self.splits[*index].finished)
+            .collect();
         if self.format.is_changelog() {
-            splits.sort_by(|a, b| by_name(a.name(), b.name()));
+            indexes.sort_by(|a, b| by_name(self.splits[*a].name(), self.splits[*b].name()));
         }
-        self.table.root.prefetch(splits.into_iter().map(|split| {
+        let unopened = indexes.iter().filter(|index| !self.open.contains_key(index));
+        self.table.root.prefetch(unopened.map(|index| {
+            let split = &self.splits[*index];
             let prefetch = Prefetch {
                 reads_all: split.position.offset == 0 && split.waiting.is_none(),
                 ..Prefetch::BEGINNING
             };
             (&split.path, prefetch)
         }));
+        self.readable = indexes.into();
     }
 
-    /// The indexes of the splits that are neither finished nor at rest.
-    fn readable(&self) -> impl Iterator<Item = usize> {
-        (0..self.splits.len()).filter(move |index| {
-            let split = &self.splits[*index];
-            !split.finished && split.idle_until_ms <= self.now_ms
-        })
+    /// A split that was being read has finished, or rests until the next scan. Such a split is among the first.
+    fn unqueue(&mut self, index: usize) {
+        if let Some(place) = self.readable.iter().position(|other| *other == index) {
+            self.readable.remove(place);
+        }
     }
 
     /// The files that are there.
@@ -194,14 +195,8 @@ impl TextFileReader {
     /// The next split to read: the open one, else the first that is neither finished nor at rest. By event time, the
     /// least of those that may be read concurrently.
     fn next_split(&self, demand: Option<&dyn Fn(usize) -> SplitDemand>) -> Option<usize> {
-        let mut readable = self.readable();
-        match demand {
-            _ if self.format.is_changelog() => {
-                let open = self.open.keys().next().copied();
-                open.or_else(|| {
-                    readable.min_by(|a, b| by_name(self.splits[*a].name(), self.splits[*b].name()))
-                })
-            }
+        let mut readable = self.readable.iter().copied();
+        match demand.filter(|_| !self.format.is_changelog()) {
             None => {
                 let open = self.open.keys().next().copied();
                 open.or_else(|| readable.next())
@@ -224,7 +219,7 @@ impl TextFileReader {
         }
         let split = &mut self.splits[index];
         if split.path.is_being_written() {
-            split.idle_until_ms = self.next_scan_ms;
+            self.unqueue(index);
             return Ok(false);
         }
         if self.table.monitor.is_none() {
@@ -246,12 +241,12 @@ impl TextFileReader {
         };
         if opened.is_err() && split.path.is_gone() {
             // The next scan says what became of it.
-            split.idle_until_ms = self.next_scan_ms;
+            self.unqueue(index);
             return Ok(false);
         }
         let (mut stream, stat) = opened?;
-        if !split.observe(&stream, stat, self.now_ms, interval) {
-            split.idle_until_ms = self.next_scan_ms;
+        if !split.observe(&stream, stat, self.scans.now_ms(), interval) {
+            self.unqueue(index);
             return Ok(false);
         }
         // Only now is it known whether the file is complete.
@@ -409,18 +404,14 @@ impl TextFileReader {
             self.listed += 1;
         } else {
             split.finished = true;
+            self.unqueue(index);
         }
     }
 
     /// A monitored file has no more for now.
     fn rest(&mut self, index: usize) {
         self.close(index);
-        self.splits[index].idle_until_ms = self.next_scan_ms;
-    }
-
-    fn idle(&self, interval: Duration) -> SourcePoll {
-        let wait = Duration::from_millis(self.next_scan_ms.saturating_sub(self.now_ms).max(1));
-        SourcePoll::Pending(wait.min(interval))
+        self.unqueue(index);
     }
 }
 
@@ -488,32 +479,35 @@ impl TextFileReader {
         demand: &dyn Fn(usize) -> SplitDemand,
         has_event_time: bool,
     ) -> Result<SourcePoll, ConnectorError> {
-        if let Some(interval) = self.table.monitor {
-            let longest_ms = STEP_MS.max(millis(interval) * 2);
-            self.now_ms = self.time.at(self.context.clock.now_ms(), longest_ms);
-            if self.now_ms >= self.next_scan_ms {
-                self.scan()?;
-                // A large directory takes longer than its interval: the next scan would be due at once.
-                self.now_ms = self.time.at(self.context.clock.now_ms(), longest_ms);
-                self.next_scan_ms = self.now_ms + millis(interval);
-                self.changed = None;
-                self.prefetch_unread();
-            }
+        if let Some(interval) = self.table.monitor
+            && self
+                .scans
+                .is_due(self.context.clock.now_ms(), interval, self.has_backlog)
+        {
+            self.scan()?;
+            self.changed = None;
+            self.queue_unfinished();
+            self.scans.scanned(self.context.clock.now_ms(), interval);
         }
+        self.has_backlog = true;
         if let Some(index) = self.finished.pop_front() {
             return Ok(SourcePoll::SplitFinished(index));
         }
         let Some(index) = self.next_split(has_event_time.then_some(demand)) else {
-            let more = self.table.monitor.filter(|_| !self.is_unassigned());
-            return Ok(more.map_or(SourcePoll::End, |interval| self.idle(interval)));
+            self.has_backlog = false;
+            return Ok(match self.table.monitor.is_some() && !self.is_unassigned() {
+                true => SourcePoll::Pending(self.scans.wait()),
+                false => SourcePoll::End,
+            });
         };
         if let Some(changed) = &mut self.changed {
-            changed.push(index);
+            changed.insert(index);
         }
         if !self.open(index)? {
             return Ok(SourcePoll::Pending(Duration::ZERO));
         }
         if self.table.monitor.is_some() && !self.claim(index)? {
+            self.unqueue(index);
             return Ok(SourcePoll::Pending(Duration::ZERO));
         }
         let max_rows = demand(self.splits[index].number).rows_max;
@@ -577,6 +571,11 @@ impl SourceReader for TextFileReader {
             .collect();
         Ok(self.table.snapshot_of(states))
     }
+
+    fn snapshot_changes(&mut self) -> Option<SnapshotChanges> {
+        let changes = self.take_changes();
+        Some(self.table.snapshot_changes_of(changes))
+    }
 }
 
 /// An entry is an index in `splits`.
@@ -585,8 +584,8 @@ impl DetachableReader for TextFileReader {
         (0..self.splits.len()).collect()
     }
 
-    fn take_changed(&mut self) -> Option<Vec<usize>> {
-        self.changed.replace(Vec::new())
+    fn take_changed(&mut self) -> Option<BTreeSet<usize>> {
+        self.changed.replace(BTreeSet::new())
     }
 
     fn states(&mut self, index: usize) -> Vec<SplitState> {
@@ -616,8 +615,12 @@ impl DetachableReader for TextFileReader {
         }
     }
 
+    fn split_of(&self, index: usize) -> usize {
+        self.splits[index].number
+    }
+
     fn candidates(&self) -> Vec<usize> {
-        let concurrent = self.readable().take(SOURCE_FILES_OPEN_MAX);
+        let concurrent = self.readable.iter().copied().take(SOURCE_FILES_OPEN_MAX);
         let indexes = concurrent.chain(self.open.keys().copied());
         indexes.map(|index| self.splits[index].number).collect()
     }

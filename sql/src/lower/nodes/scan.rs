@@ -16,7 +16,7 @@ use crate::physical::Compiler;
 use datafusion_common::DFSchema;
 use datafusion_common::tree_node::TreeNode;
 use datafusion_expr::{Expr, TableScan};
-use holdfast_common::features::{EXACT_RETRACTIONS, WATERMARK_ALIGNMENT};
+use holdfast_common::features::{EXACT_RETRACTIONS, PARTITION_PRUNING, WATERMARK_ALIGNMENT};
 use holdfast_dataflow::connector::{Changelog, Source};
 use holdfast_dataflow::descriptor::{SplitKind, descriptor_of};
 use holdfast_dataflow::operator::{
@@ -201,6 +201,14 @@ impl Lowering<'_> {
             exchange: Exchange::Forward,
         };
         let id = self.dag.add_from(node, [table.declared.line].into());
+        if self.level.reached(PARTITION_PRUNING) && !table.spec.partitioned_by.is_empty() {
+            let physical = (0..table.physical.fields().len()).map(|index| column(&table.physical, index));
+            let columns = match &columns {
+                Some(exprs) => exprs.iter().map(local).collect::<Result<_>>()?,
+                None => physical.collect(),
+            };
+            self.partitioned.insert(id, columns);
+        }
         let key = table.key();
         let changelog = source.properties().changelog;
         self.dag

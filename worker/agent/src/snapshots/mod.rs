@@ -10,6 +10,9 @@
 //! collector. From feature level 3 on, a table's keyed objects are runs ([`holdfast_worker::state::runs`]), of which a checkpoint
 //! writes only those with changes. `verify.rs` checks the objects that are named again.
 //!
+//! The splits of a source with many files are keyed objects too ([`holdfast_worker::state::splits`]). `read.rs` puts them back
+//! into their part.
+//!
 //! A small part is *inline*: its reference holds its bytes, so that they reach the manifest without a request of their own.
 //!
 //! For local recovery and standbys, `local.rs` keeps copies of objects on the worker's disk, and `follow.rs` keeps them current.

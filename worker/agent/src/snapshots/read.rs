@@ -25,7 +25,9 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use tokio::runtime::Handle;
 
-use holdfast_worker::engine::{KeyedObjects, RUNS_VERSION, RestoreState, StateChunks, VertexRestore, remap};
+use holdfast_worker::engine::{
+    KeyedObjects, RestoreState, SPLITS_VERSION, StateChunks, VertexRestore, remap,
+};
 
 /// Parts read at the same time: enough to hide a store's latency, few enough for its connections.
 const PARTS_AT_ONCE: usize = 16;
@@ -50,7 +52,7 @@ pub enum RestoreError {
     },
     /// A later release wrote the object.
     #[error(
-        "object '{path}' has state of version {version}, and this build reads up to {RUNS_VERSION}; use the release that \
+        "object '{path}' has state of version {version}, and this build reads up to {SPLITS_VERSION}; use the release that \
          wrote it"
     )]
     UnsupportedVersion {
@@ -73,6 +75,9 @@ pub enum RestoreError {
     /// The task that read an object was cancelled or panicked.
     #[error("reading an object was interrupted: {0}")]
     Interrupted(#[source] Arc<tokio::task::JoinError>),
+    /// Merging a source's splits panicked.
+    #[error("cannot merge the splits of a source: {0}")]
+    Panic(#[source] Arc<holdfast_runtime::BlockingError>),
     /// A crash point was armed to fail.
     #[error(transparent)]
     Injected(Arc<std::io::Error>),
@@ -472,17 +477,34 @@ fn decode<M: Message + Default>(object: &ObjectRef, body: Bytes) -> Result<M, Re
     })
 }
 
-async fn fetch_part(
+pub(super) async fn fetch_part(
     objects: &StoredObjects,
     subtask: u32,
     object: ObjectRef,
 ) -> Result<(u32, SubtaskState), RestoreError> {
-    let state: SubtaskState = decode(&object, objects.get(object.clone()).await?)?;
-    if state.version > RUNS_VERSION {
+    let mut state: SubtaskState = decode(&object, objects.get(object.clone()).await?)?;
+    if state.version > SPLITS_VERSION {
         return Err(RestoreError::UnsupportedVersion {
             path: object.path.clone(),
             version: state.version,
         });
+    }
+    for operator in &mut state.operators {
+        let Some((pages, recent)) = operator.take_stored_splits() else {
+            continue;
+        };
+        let reads: Vec<_> = pages.into_iter().map(|page| objects.get(page)).collect();
+        let bodies: Vec<Bytes> = stream::iter(reads)
+            .buffered(OBJECTS_AT_ONCE)
+            .try_collect()
+            .await?;
+        // A million splits take seconds, which the threads that serve sockets do not have.
+        let merged = holdfast_runtime::blocking(move || recent.merged_with(bodies)).await;
+        let merged = merged.map_err(|panic| RestoreError::Panic(Arc::new(panic)))?;
+        operator.splits = merged.map_err(|source| RestoreError::Decode {
+            path: object.path.clone(),
+            source,
+        })?;
     }
     Ok((subtask, state))
 }

@@ -1,18 +1,19 @@
 //! Snapshots written to a store and read back.
 #![allow(clippy::unwrap_used)]
 
-use super::read::StoredObjects;
+use super::read::{StoredObjects, fetch_part};
 use super::write::{SnapshotOwner, SnapshotWriter, WrittenSnapshot};
 use holdfast_common::config::Configuration;
 use holdfast_common::features::{FEATURE_LEVEL, FIRST_LEVEL, INLINE_PARTS};
 use holdfast_common::{AttemptId, CheckpointId, ClusterId, JobId, VertexId};
-use holdfast_proto::snapshot::{KeyGroupState, SubtaskState};
+use holdfast_proto::snapshot::{KeyGroupState, SplitEntry, SplitState, SubtaskState};
 use holdfast_storage::SnapshotStore;
 use holdfast_storage::fault_injection::{InjectedFault, set_faults};
 use holdfast_worker::engine::{
     CapturedOperator, CapturedState, RestoreState, RowCounts, STATE_VERSION, VertexRestore, VertexState,
 };
 use holdfast_worker::state::StateError;
+use holdfast_worker::state::splits::SplitLayers;
 use parking_lot::Mutex;
 use prost::Message;
 use std::ops::Range;
@@ -74,8 +75,16 @@ impl Task {
                 },
             ))),
             operator: Vec::new(),
-            splits: Vec::new(),
+            splits: Default::default(),
         };
+        self.write_operator(checkpoint, operator).await
+    }
+
+    async fn write_operator(
+        &self,
+        checkpoint: u64,
+        operator: CapturedOperator,
+    ) -> Result<WrittenSnapshot, super::write::UploadError> {
         let state = CapturedState {
             operators: vec![operator],
             watermark_ms: Some(7),
@@ -320,4 +329,46 @@ async fn inject(
         ..InjectedFault::default()
     })));
     guard
+}
+
+#[tokio::test]
+async fn unchanged_splits_are_written_once_unless_released_builds_read_them() {
+    let split = |number: u64| SplitState {
+        split_id: format!("events-{number}.csv"),
+        position: vec![1; 60].into(),
+        ..SplitState::default()
+    };
+    let entry = |number| SplitEntry {
+        number,
+        splits: vec![split(number)],
+    };
+    for (level, version, objects) in [(4, STATE_VERSION, 4), (5, 4, 2)] {
+        let (task, mut layers) = (
+            Task::new(&format!("splits-{level}"), level, &[]),
+            SplitLayers::default(),
+        );
+        let mut written = WrittenSnapshot::default();
+        for (checkpoint, added) in (1..).zip([0..3000, 3000..3001, 0..0, 0..0]) {
+            layers.apply(added.map(entry), false);
+            let operator = CapturedOperator {
+                uid: "source".to_owned(),
+                keyed: None,
+                operator: Vec::new(),
+                sink: None,
+                splits: layers.capture().unwrap(),
+                history: Vec::new(),
+            };
+            written = task.write_operator(checkpoint, operator).await.unwrap();
+            task.writer.notify_checkpoint_complete(CheckpointId(checkpoint));
+        }
+        assert_eq!(task.stored().await, objects);
+        let (stored, part) = (StoredObjects::new(task.store.clone()), written.part.unwrap());
+        let (_, state) = fetch_part(&stored, 0, part.clone()).await.unwrap();
+        assert_eq!(state.version, version);
+        assert!(state.operators[0].splits == Vec::from_iter((0..3001).map(split)));
+        if let Some(page) = written.keyed.into_iter().find_map(|keyed| keyed.object) {
+            task.store.delete(vec![page.path]).await.unwrap();
+            assert!(fetch_part(&stored, 0, part).await.unwrap_err().is_damaged());
+        }
+    }
 }

@@ -10,7 +10,7 @@ use super::verify::ObjectVerifier;
 use bytes::Bytes;
 use futures::{StreamExt, TryStreamExt};
 use holdfast_common::config::{ConfigError, Configuration, options};
-use holdfast_common::features::{INCREMENTAL_RUNS, INLINE_PARTS, KEYED_OBJECTS};
+use holdfast_common::features::{INCREMENTAL_RUNS, INCREMENTAL_SPLITS, INLINE_PARTS, KEYED_OBJECTS};
 use holdfast_common::inject::{self, points};
 use holdfast_common::limits::{INLINE_JOB_BYTES_MAX, INLINE_PART_BYTES_MAX, KEYED_OBJECTS_TASK_MAX};
 use holdfast_common::{AttemptId, CheckpointId, ClusterId, JobId, VertexId, layout};
@@ -20,6 +20,7 @@ use holdfast_storage::{SnapshotStore, StorageError, inline_ref, object_ref};
 use holdfast_worker::engine::{CapturedState, WrittenKeyed, write_table};
 use holdfast_worker::state::runs::ObjectReader;
 use holdfast_worker::state::runs::write::RunSink;
+use holdfast_worker::state::splits::CapturedSplits;
 use holdfast_worker::state::{KeyedCapture, StateError, collect};
 use parking_lot::Mutex;
 use prost::Message;
@@ -97,6 +98,8 @@ struct SnapshotFormat {
     inline_part_bytes: usize,
     /// Keyed objects of tables are runs.
     has_runs: bool,
+    /// The splits of a source may be in objects.
+    has_split_objects: bool,
     /// Objects of earlier checkpoints are named again.
     reuses: bool,
 }
@@ -137,6 +140,7 @@ impl SnapshotWriter {
                 false => 0,
             },
             has_runs: feature_level >= INCREMENTAL_RUNS,
+            has_split_objects: feature_level >= INCREMENTAL_SPLITS,
             reuses: settings
                 .get_optional(&options::CHECKPOINT_INCREMENTAL)?
                 .unwrap_or(true),
@@ -254,7 +258,7 @@ impl SnapshotWriter {
         store: &SnapshotStore,
         cluster: ClusterId,
         origin: SnapshotOwner,
-        state: CapturedState,
+        mut state: CapturedState,
     ) -> Result<WrittenSnapshot, UploadError> {
         let task = (origin.vertex, origin.subtask);
         let path = layout::part(
@@ -300,6 +304,9 @@ impl SnapshotWriter {
         };
         let making = off_thread(move || {
             inject::point(points::WORKER_UPLOAD_BEFORE).map_err(UploadError::Injected)?;
+            for operator in &mut state.operators {
+                operator.splits = maker.put_splits(std::mem::take(&mut operator.splits))?;
+            }
             let state =
                 hung_calls::watched(call, || state.write_with(|uid, capture| maker.take(uid, capture)));
             Ok((state?, maker.digests))
@@ -374,7 +381,7 @@ struct ObjectEncoder {
     is_loading: bool,
     is_urgent: bool,
     reader: Option<Arc<StoredObjects>>,
-    /// By path, the digests of the objects that hold chunks.
+    /// By path, the digests of the objects that hold chunks or splits.
     digests: BTreeMap<String, ContentDigest>,
     count: usize,
     to: mpsc::Sender<EncodedObject>,
@@ -415,7 +422,26 @@ impl ObjectEncoder {
         let groups = || chunks.iter().map(|chunk| chunk.key_group);
         let (first_group, last_group) = (groups().min().unwrap_or(0), groups().max().unwrap_or(0));
         let body = Bytes::from(KeyedChunks { chunks }.encode_to_vec());
-        let digest = digest(&body);
+        Ok(KeyedObject {
+            first_group,
+            last_group,
+            ..self.put_unless_stored(digest(&body), body)?
+        })
+    }
+
+    fn put_splits(&mut self, splits: CapturedSplits) -> Result<CapturedSplits, StateError> {
+        match splits {
+            CapturedSplits::Layered(pages, recent) if self.format.has_split_objects => {
+                let objects = pages.iter().map(|page| {
+                    self.put_unless_stored(*page.digest.get_or_init(|| digest(&page.body)), page.body.clone())
+                });
+                Ok(CapturedSplits::Stored(objects.collect::<Result<_, _>>()?, recent))
+            }
+            other => Ok(other),
+        }
+    }
+
+    fn put_unless_stored(&mut self, digest: ContentDigest, body: Bytes) -> Result<KeyedObject, StateError> {
         let object = match self
             .reusable
             .find(digest)
@@ -427,8 +453,6 @@ impl ObjectEncoder {
         self.digests.insert(object.path.clone(), digest);
         Ok(KeyedObject {
             object: Some(object),
-            first_group,
-            last_group,
             ..KeyedObject::default()
         })
     }

@@ -5,6 +5,7 @@ use crate::engine::api::EngineEvent;
 use crate::engine::capture::{CapturedOperator, CapturedState};
 use crate::flow::event::Barrier;
 use crate::operators::{NO_WATERMARK, OperatorError, OperatorFailure, SnapshotError, TaskNotice};
+use crate::state::splits::CapturedSplits;
 use holdfast_common::inject::points;
 use holdfast_common::{CheckpointId, inject};
 use holdfast_dataflow::connector::{Committable, ConnectorErrorKind, PrepareJob};
@@ -183,7 +184,7 @@ impl StreamTask {
                 keyed: snapshot.keyed,
                 operator: snapshot.operator,
                 sink: snapshot.sink,
-                splits: Vec::new(),
+                splits: CapturedSplits::default(),
             });
         }
         for dead_letters in &mut self.rejections.dead_letters {

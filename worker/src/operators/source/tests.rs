@@ -172,6 +172,7 @@ fn watermarks_of_splits_survive_a_restore() {
     ];
     let mut head = head(vec![], 3, &restored, 0);
     assert_eq!(turns(&mut head, 0, 1), ["Watermark(40)"]);
-    let marks: Vec<i64> = head.snapshot().unwrap().iter().map(|s| s.watermark_ms).collect();
+    let splits = head.snapshot().unwrap().into_whole().unwrap();
+    let marks: Vec<i64> = splits.iter().map(|s| s.watermark_ms).collect();
     assert_eq!(marks, [70, 40, 10]);
 }

@@ -6,7 +6,7 @@ use bytes::Bytes;
 use holdfast_common::limits::{SOURCE_REQUEST_DEADLINE, SOURCE_REQUESTS_MAX};
 use holdfast_runtime::io_pool::{self, IoPoolError};
 use holdfast_storage::object_store::{GetOptions, ObjectMeta};
-use holdfast_storage::{ObjectLocation, StorageError};
+use holdfast_storage::{ObjectLocation, StorageError, StoreRefusal};
 use std::ops::Range;
 use std::sync::atomic::AtomicUsize;
 use std::sync::mpsc::{Receiver, sync_channel};
@@ -22,6 +22,11 @@ const TAG_NS: i64 = 1_000_000;
 pub(super) enum ObjectReadError {
     #[error("object '{0}' was replaced or deleted while it was read")]
     Replaced(String),
+    #[error(
+        "object '{0}' is archived, probably by a lifecycle rule, and cannot be read; restore it, or exclude it with a filter on \
+         partition columns or with 'source.path.regex-pattern'"
+    )]
+    Archived(String),
     #[error(transparent)]
     Store(StorageError),
 }
@@ -153,6 +158,9 @@ impl ObjectVersion {
     async fn request(&self, range: Range<u64>) -> Result<(Bytes, bool), ObjectReadError> {
         let replaced = || ObjectReadError::Replaced(self.url.clone());
         let failed = |error| match self.access.location.error(&self.url, "read", &error) {
+            _ if StoreRefusal::of(&error) == Some(StoreRefusal::Archived) => {
+                ObjectReadError::Archived(self.url.clone())
+            }
             StorageError::NotFound(_) => replaced(),
             other => ObjectReadError::Store(other),
         };

@@ -4,23 +4,26 @@
 //! monitored object that is only appended to stays readable up to the size of that version.
 
 mod fetch;
+mod listing;
 mod object;
 
 pub(super) use fetch::has_same_tag;
 
 use super::file::FileStat;
+use super::pruning::PartitionPruner;
 use fetch::{ObjectAccess, ObjectReadError, ObjectVersion, object_stat, unanswered};
 use futures::StreamExt as _;
 use futures::future::join_all;
 use holdfast_common::limits::{
     SOURCE_BLOCK_BYTES, SOURCE_READ_AHEAD_BLOCKS, SOURCE_REQUEST_DEADLINE, SOURCE_REQUESTS_MAX,
 };
-use holdfast_dataflow::connector::ConnectorError;
+use holdfast_dataflow::connector::{ConnectorError, ConnectorErrorKind};
 use holdfast_formats::InputFile;
 use holdfast_runtime::io_pool;
 use holdfast_storage::object_store::path::Path as ObjectPath;
 use holdfast_storage::object_store::{self, ObjectMeta, ObjectStoreExt as _};
 use holdfast_storage::{ObjectLocation, StorageError};
+use listing::{EntersFolder, ObjectListing};
 use object::ObjectFile;
 use std::collections::{HashMap, HashSet, VecDeque};
 use std::io::ErrorKind;
@@ -76,6 +79,8 @@ struct KnownObjects {
     /// The files that are opened next: those that are being fetched, with their [`Prefetch::bytes`], and then the others.
     fetching: HashMap<PathBuf, (Arc<ObjectFile>, u64)>,
     waiting: VecDeque<(PathBuf, Prefetch)>,
+    /// The files that were opened out of turn. Removing each from `waiting` would cost as much as the table has files.
+    opened_early: HashSet<PathBuf>,
     /// A reader opens a file several times in a row.
     last: Option<Arc<ObjectFile>>,
 }
@@ -120,7 +125,11 @@ impl ObjectFiles {
     /// The first failed read. A reader may have drawn wrong conclusions from it, so nothing that it has done since counts.
     pub(super) fn failure(&self) -> Option<ConnectorError> {
         let error = self.access.failure().clone()?;
-        Some(ConnectorError::io(error.to_string()).caused_by(error))
+        let kind = match error {
+            ObjectReadError::Archived(_) => ConnectorErrorKind::Data,
+            _ => ConnectorErrorKind::Io,
+        };
+        Some(ConnectorError::new(kind, error.to_string()).caused_by(error))
     }
 
     /// Forgets the [`Self::failure`] if an object was replaced or deleted, and returns whether it has.
@@ -138,11 +147,18 @@ impl ObjectFiles {
     /// `enters`, see [`ObjectLocation::list`].
     pub(super) fn list(
         &self,
-        enters: impl Fn(&str, usize) -> bool + Send + 'static,
+        enters: EntersFolder,
+        pruner: Option<Arc<PartitionPruner>>,
         mut keeps: impl FnMut(&str, FileStat) -> Result<bool, ConnectorError>,
     ) -> Result<(), ConnectorError> {
         let url = &self.location().url;
-        let mut pages = self.location().list(enters).chunks(LISTED_AT_ONCE);
+        let listing = Arc::new(ObjectListing {
+            location: self.location().clone(),
+            enters,
+        });
+        let mut pages = listing
+            .below(self.location().prefix.clone(), 0, pruner)
+            .chunks(LISTED_AT_ONCE);
         let (mut listed, mut is_empty) = (HashMap::new(), true);
         loop {
             let next = io_pool::block_on(SOURCE_REQUEST_DEADLINE, move || async move {
@@ -156,6 +172,7 @@ impl ObjectFiles {
             for meta in page {
                 let meta = meta.map_err(|e| failed(self.location().error(url, "list", &e)))?;
                 is_empty = false;
+                let Some(meta) = meta else { continue };
                 // The marker of the directory itself has no name.
                 let name = self.location().strip(&meta.location);
                 if !name.is_empty() && keeps(&name, object_stat(&meta))? {
@@ -294,6 +311,7 @@ impl ObjectFiles {
         let mut paths = HashSet::new();
         let files = files.filter(|(path, _)| known.last_if(path).is_none() && paths.insert(*path));
         let mut waiting: VecDeque<_> = files.map(|(path, parts)| (path.to_owned(), parts)).collect();
+        known.opened_early.clear();
         if waiting.is_empty() {
             // A scan without new files keeps what is being fetched for the reader.
             known.waiting.clear();
@@ -311,7 +329,11 @@ impl ObjectFiles {
         while known.fetching.len() < SOURCE_REQUESTS_MAX
             && let Some((path, parts)) = known.waiting.pop_front()
         {
-            let Some(meta) = known.listed.get(&path) else {
+            let Some(meta) = known
+                .listed
+                .get(&path)
+                .filter(|_| !known.opened_early.contains(&path))
+            else {
                 continue;
             };
             let bytes = parts.bytes(meta.size);
@@ -350,8 +372,8 @@ impl ObjectFiles {
 
     fn open_another(&self, known: &mut KnownObjects, path: &Path) -> std::io::Result<Arc<ObjectFile>> {
         let prefetched = known.fetching.remove(path).map(|(file, _)| file);
-        if prefetched.is_none() {
-            known.waiting.retain(|(waiting, _)| waiting != path);
+        if prefetched.is_none() && !known.waiting.is_empty() {
+            known.opened_early.insert(path.to_owned());
         }
         let listed = known.listed.get(path).cloned().ok_or(ErrorKind::NotFound)?;
         let prefetched = prefetched.filter(|file| file.version.meta == listed);

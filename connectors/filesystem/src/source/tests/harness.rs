@@ -9,10 +9,11 @@ use flate2::write::GzEncoder;
 use holdfast_base::testing::test_table;
 use holdfast_common::clock::Clock;
 use holdfast_dataflow::connector::{
-    ConnectorError, Source, SourceContext, SourcePoll, SourceReader, SplitState,
+    ConnectorError, Source, SourceContext, SourcePoll, SourceReader, SplitDemand, SplitState,
 };
-use holdfast_dataflow::rejection::{RecordOrigin, RejectionPolicy, Rejections};
+use holdfast_dataflow::rejection::{RecordOrigin, RejectionPolicy, Rejections, RowOrigins};
 use holdfast_dataflow::warnings::Warnings;
+use std::collections::BTreeMap;
 use std::io::Write as _;
 use std::path::Path;
 use std::sync::Arc;
@@ -38,6 +39,61 @@ pub(crate) fn source(path: &Path, extra: &[(&str, &str)]) -> FileSource {
     options.extend_from_slice(extra);
     let columns = [("id", DataType::Int64), ("s", DataType::Utf8)];
     FileSource::new(&test_table("filesystem", &options, &columns), &Default::default()).unwrap()
+}
+
+/// Checks at every snapshot that the changes which a reader has reported add up to it.
+struct CheckedReader {
+    reader: Box<dyn SourceReader>,
+    entries: BTreeMap<usize, Vec<SplitState>>,
+}
+
+impl CheckedReader {
+    fn take_changes(&mut self) {
+        let changes = self.reader.snapshot_changes().unwrap_or_default();
+        if changes.has_all {
+            self.entries.clear();
+        }
+        self.entries.extend(
+            changes
+                .entries
+                .into_iter()
+                .map(|entry| (entry.number, entry.states)),
+        );
+    }
+}
+
+impl SourceReader for CheckedReader {
+    fn poll(&mut self, max_rows: usize) -> Result<SourcePoll, ConnectorError> {
+        self.take_changes();
+        self.reader.poll(max_rows)
+    }
+
+    fn poll_by_event_time(
+        &mut self,
+        demand: &dyn Fn(usize) -> SplitDemand,
+    ) -> Result<SourcePoll, ConnectorError> {
+        self.take_changes();
+        self.reader.poll_by_event_time(demand)
+    }
+
+    fn origins(&self) -> Option<RowOrigins> {
+        self.reader.origins()
+    }
+
+    fn splits(&self) -> Vec<String> {
+        self.reader.splits()
+    }
+
+    fn splits_from(&self, first: usize) -> Vec<String> {
+        self.reader.splits_from(first)
+    }
+
+    fn snapshot(&mut self) -> Result<Vec<SplitState>, ConnectorError> {
+        self.take_changes();
+        let whole = self.reader.snapshot()?;
+        assert_eq!(Vec::from_iter(self.entries.values().flatten().cloned()), whole);
+        Ok(whole)
+    }
 }
 
 pub(crate) struct SourceHarness {
@@ -107,7 +163,10 @@ impl SourceHarness {
             rejections: self.rejections.clone(),
             ..holdfast_base::testing::source_context()
         };
-        source.reader(context, restored.to_vec())
+        Ok(Box::new(CheckedReader {
+            reader: source.reader(context, restored.to_vec())?,
+            entries: BTreeMap::new(),
+        }))
     }
 
     pub(crate) fn pass_ms(&self, ms: u64) {

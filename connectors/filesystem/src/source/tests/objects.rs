@@ -33,6 +33,8 @@ struct WatchedStore {
     inner: ThrottledStore<Arc<dyn ObjectStore>>,
     /// The ranges that were requested.
     reads: watch::Sender<Vec<Range<u64>>>,
+    /// The prefixes that were listed.
+    listed: watch::Sender<Vec<String>>,
     /// Reads that begin at these offsets or later wait, or fail.
     held_from: watch::Sender<u64>,
     failing_from: AtomicU64,
@@ -87,10 +89,14 @@ impl ObjectStore for WatchedStore {
     }
 
     fn list(&self, prefix: Option<&Path>) -> BoxStream<'static, Result<ObjectMeta>> {
+        self.listed
+            .send_modify(|listed| listed.extend(prefix.map(Path::to_string)));
         self.inner.list(prefix)
     }
 
     async fn list_with_delimiter(&self, prefix: Option<&Path>) -> Result<ListResult> {
+        self.listed
+            .send_modify(|listed| listed.extend(prefix.map(Path::to_string)));
         self.inner.list_with_delimiter(prefix).await
     }
 
@@ -114,6 +120,7 @@ impl TestBucket {
         let watched = Arc::new(WatchedStore {
             inner: ThrottledStore::new(location.store.clone(), latency),
             reads: watch::Sender::new(Vec::new()),
+            listed: watch::Sender::new(Vec::new()),
             held_from: watch::Sender::new(u64::MAX),
             failing_from: AtomicU64::new(u64::MAX),
             unclosed: watch::Sender::new(""),
@@ -424,7 +431,125 @@ fn monitored_objects_are_read_at_once_by_one_subtask_and_known_by_their_version(
     bucket.put("day=2/part-0", "2,a\n5,a\n");
     bucket.delete("day=1/part-0");
     assert_eq!(scan(), [4, 5]);
-    assert!(scan().is_empty() && harness.warnings.list().is_empty());
+    assert!(scan().is_empty());
+    let warnings = harness.warnings.list();
+    assert!(
+        warnings.len() == 1 && warnings[0].count == 1 && warnings[0].example.contains("in/b.gz"),
+        "{warnings:?}"
+    );
+}
+
+#[test]
+fn an_object_that_is_uploaded_again_is_read_only_as_far_as_it_differs() {
+    let encodings: [fn(&str) -> Vec<u8>; 4] = [
+        |text| text.into(),
+        |text| gzip(text, flate2::Compression::none()),
+        |text| zstd::encode_all(text.as_bytes(), 1).unwrap(),
+        |text| {
+            "\u{feff}"
+                .encode_utf16()
+                .chain(text.encode_utf16())
+                .flat_map(u16::to_le_bytes)
+                .collect()
+        },
+    ];
+    for (number, encode) in encodings.into_iter().enumerate() {
+        let (bucket, harness) = (
+            TestBucket::at(&format!("memory://uploaded-again-{number}/in")),
+            SourceHarness::new(),
+        );
+        let source = bucket.source(&[MONITORED]);
+        let mut reader = harness.open(&source, (0, 1), &[]).unwrap();
+        let mut upload = |text: &str, restarts: bool| {
+            bucket.put("a", encode(text));
+            if restarts {
+                reader = harness
+                    .open(&source, (0, 1), &reader.snapshot().unwrap())
+                    .unwrap();
+            }
+            during(&harness, &mut *reader, 2)
+        };
+        assert_eq!(upload("1,a\n2,a\n", false), [1, 2]);
+        for restarts in [false, true, true] {
+            assert!(upload("1,a\n2,a\n", restarts).is_empty(), "{number}");
+        }
+        assert_eq!(upload("1,a\n2,a\n3,a\n", true), [3], "{number}");
+        assert_eq!(harness.warnings.list(), []);
+        assert_eq!(upload("1,a\n7,a\n3,a\n", false), [1, 7, 3], "{number}");
+        let warning = harness.warnings.list().remove(0);
+        assert!(
+            warning.count == 1 && warning.what.contains("are read again"),
+            "{warning}"
+        );
+    }
+}
+
+#[test]
+fn a_compressed_object_that_an_earlier_release_has_read_may_be_uploaded_again() {
+    let (bucket, mut harness) = (
+        TestBucket::at("memory://uploaded-after-upgrade/in"),
+        SourceHarness::new(),
+    );
+    harness.feature_level = 4;
+    let mut reader = harness.open(&bucket.source(&[MONITORED]), (0, 1), &[]).unwrap();
+    for expected in [&[1, 2][..], &[]] {
+        bucket.put("a.gz", gzip("1,a\n2,a\n", flate2::Compression::fast()));
+        assert_eq!(during(&harness, &mut *reader, 2), expected);
+    }
+    assert!(harness.warnings.list()[0].what.contains("are not read again"));
+}
+
+#[test]
+fn pruned_partitions_are_neither_listed_nor_fetched() {
+    for bucket in [
+        TestBucket::at("memory://pruned/in"),
+        TestBucket::like_hdfs("memory://pruned-hdfs/in"),
+    ] {
+        for (name, text) in [
+            ("d=a/0", "1\n"),
+            ("d=b/0", "2\n"),
+            ("d=b/more/0", "3\n"),
+            ("_temporary/d=b/0", "4\n"),
+        ] {
+            bucket.put(name, text);
+        }
+        for (days, expected) in [("x", &[][..]), ("b", &[2, 3])] {
+            let source = bucket.watching(super::pruning::selecting(&bucket.location.url, days, &[]));
+            let mut reader = SourceHarness::new().open(&source, (0, 1), &[]).unwrap();
+            assert_eq!(ids(&mut *reader), expected);
+            assert_eq!(bucket.reads().len(), expected.len());
+        }
+        let listed = bucket.watched.listed.borrow().clone();
+        assert!(
+            listed
+                .iter()
+                .all(|prefix| prefix == "in" || prefix.starts_with("in/d=b")),
+            "{listed:?}"
+        );
+    }
+}
+
+#[test]
+fn a_path_with_a_wildcard_names_the_option_for_patterns() {
+    let dir = tempfile::tempdir().unwrap();
+    let harness = SourceHarness::new();
+    for path in [dir.path().join("*.csv"), "memory://wildcard/in/*.csv".into()] {
+        let mut reader = harness.open(&source(&path, &[]), (0, 1), &[]).unwrap();
+        let error = reader.poll(1).unwrap_err();
+        assert!(
+            error.kind == ConnectorErrorKind::Definition
+                && error.message.contains("'source.path.regex-pattern'"),
+            "{error}"
+        );
+        assert!(reader.snapshot().is_err());
+    }
+    let monitored = source("memory://wildcard/in/*.csv".as_ref(), &[MONITORED]);
+    drop(harness.open(&monitored, (0, 1), &[]).unwrap());
+    assert!(
+        harness.warnings.list()[0]
+            .example
+            .contains("'source.path.regex-pattern'")
+    );
 }
 
 #[test]
