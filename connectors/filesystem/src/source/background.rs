@@ -67,6 +67,7 @@ struct ReaderDemand {
 /// How the reader has changed.
 struct ReaderChanges {
     snapshot: SnapshotChanges,
+    skipped_keys: Vec<String>,
     new_splits: Vec<String>,
     candidates: Vec<usize>,
 }
@@ -158,8 +159,12 @@ impl ReaderThread {
     fn changes(&mut self, has_event_time: bool) -> ReaderChanges {
         let new_splits = self.reader.splits_from(self.listed);
         self.listed += new_splits.len();
+        let snapshot = self.reader.take_changes();
+        // Only a listing changes all entries.
+        let listed = self.table.root.objects().filter(|_| snapshot.has_all);
         ReaderChanges {
-            snapshot: self.reader.take_changes(),
+            snapshot,
+            skipped_keys: listed.map(ObjectFiles::take_skipped_keys).unwrap_or_default(),
             new_splits,
             candidates: if has_event_time {
                 self.reader.candidates()
@@ -257,6 +262,7 @@ impl BackgroundReader {
 
     fn apply(&mut self, changes: ReaderChanges) {
         if changes.snapshot.has_all {
+            self.report_skipped_keys(changes.skipped_keys);
             self.entries.clear();
             self.changed = None;
         }
@@ -271,6 +277,20 @@ impl BackgroundReader {
             self.listed += 1;
         }
         self.candidates = changes.candidates;
+    }
+
+    /// Every subtask lists the same keys.
+    fn report_skipped_keys(&self, keys: Vec<String>) {
+        for key in keys.into_iter().filter(|_| self.context.subtask == 0) {
+            let what = "objects that are not read because their keys are not valid paths";
+            let example = || {
+                format!(
+                    "'{key}' in '{}': copy it to another key",
+                    self.table.root.display()
+                )
+            };
+            self.context.warnings.report(what, 1, example);
+        }
     }
 
     fn poll_for(&mut self, demand: &ReaderDemand) -> Result<SourcePoll, ConnectorError> {

@@ -73,6 +73,8 @@ struct KnownObjects {
     /// By the last listing, or by a later request that has found another version.
     listed: HashMap<PathBuf, ObjectMeta>,
     is_prefix_empty: bool,
+    /// By [`ObjectFiles::take_skipped_keys`].
+    skipped_keys: HashSet<String>,
     /// By [`ObjectFiles::find_open_files`]: listed files that are being written, and the versions of the others.
     being_written: HashSet<PathBuf>,
     closed: HashMap<PathBuf, FileStat>,
@@ -189,6 +191,13 @@ impl ObjectFiles {
     /// Whether the last listing had no object at all, not even one with a hidden name.
     pub(super) fn is_prefix_empty(&self) -> bool {
         self.known().is_prefix_empty
+    }
+
+    /// The keys that listings have left out since the last call, because they are no paths.
+    pub(super) fn take_skipped_keys(&self) -> Vec<String> {
+        let (mut keys, mut known) = (self.location().skipped_keys(), self.known());
+        keys.retain(|key| known.skipped_keys.insert(key.clone()));
+        keys
     }
 
     pub(super) fn is_listed(&self, path: &Path) -> bool {
