@@ -450,3 +450,72 @@ fn debeziums_envelopes_are_written_and_read() {
     assert_eq!(decoder.take_kinds(), [Delete, Insert, UpdateBefore, UpdateAfter]);
     assert_eq!(printed(&decoder.flush().unwrap().0), "+I[1]+I[2]+I[2]+I[3]");
 }
+
+#[test]
+fn a_sink_that_may_not_register_looks_its_schema_up() {
+    let (url, requests) = scripted(vec![(200, json!({"id": 7})), (404, json!({"error_code": 40403}))]);
+    let options = [
+        ("url", &*url),
+        ("subject", "s"),
+        ("properties.auto.register.schemas", "false"),
+    ];
+    let format = format("avro-confluent", &options, &[("v", D::Int32)]);
+    let write = || -> Result<Vec<u8>, ConnectorError> {
+        let (wake, wait) = waker();
+        let mut encoder = format.encoder(wake)?;
+        while !encoder.ready()? {
+            wait();
+        }
+        let mut out = Vec::new();
+        let batch = rows(&[("v", D::Int32)], r#"{"v":1}"#);
+        encoder.batch(&batch, &[])?.write(&mut out, 0)?;
+        Ok(out)
+    };
+    assert_eq!(write().unwrap(), b"\0\0\0\0\x07\x02\x02");
+    assert!(requests.recv().unwrap().starts_with("POST /subjects/s "));
+    let error = write().unwrap_err().to_string();
+    assert!(
+        error.contains("does not have the table's schema under subject 's'"),
+        "{error}"
+    );
+}
+
+#[test]
+fn debeziums_truncate_event_is_for_the_reader_until_another_table_is_seen() {
+    let inner = |name: &str, field: &str, ty: &str| json!({"type": "record", "name": name, "fields": [{"name": field, "type": ty}]});
+    let schema = record(&[
+        ("before", json!(["null", inner("Value", "id", "int")])),
+        ("after", json!(["null", "Value"])),
+        ("source", inner("Source", "table", "string")),
+        ("op", json!("string")),
+    ]);
+    let (url, _requests) = scripted(vec![(200, json!({"schema": schema}))]);
+    let options = [
+        ("format", "debezium-avro-confluent"),
+        ("debezium-avro-confluent.url", &*url),
+    ];
+    let mut table = test_table("kafka", &options, &[("id", D::Int32)]);
+    table.truncate_events.insert(Arc::default()).enable();
+    let (wake, wait) = waker();
+    let codec = crate::MessageCodec::new(&table, "", table.schema.clone(), None).unwrap();
+    let mut decoder = codec.decoder(&[], wake);
+    let truncate_a: &[u8] = b"\0\0\0\0\x07\0\0\x02a\x02t";
+    while !decoder.ready(Some(truncate_a)).unwrap() {
+        wait();
+    }
+    assert_eq!(
+        decoder.decode(Some(b"\0\0\0\0\x07\0\x02\x02\x02a\x02c")).unwrap(),
+        1
+    );
+    assert!(decoder.decode(Some(truncate_a)).unwrap_err().is_truncate());
+    assert_eq!(
+        decoder.decode(Some(b"\0\0\0\0\x07\0\x02\x04\x02b\x02c")).unwrap(),
+        1
+    );
+    let error = decoder.decode(Some(truncate_a)).unwrap_err();
+    assert!(
+        !error.is_truncate() && error.to_string().contains("both a and b"),
+        "{error}"
+    );
+    assert_eq!(printed(&decoder.flush().unwrap().0), "+I[1]+I[2]");
+}

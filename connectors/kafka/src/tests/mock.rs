@@ -108,6 +108,19 @@ impl Mock {
     pub(super) fn address(&self) -> String {
         format!("127.0.0.1:{}", self.state().port)
     }
+
+    /// A bootstrap address that is retired after its first connection.
+    pub(super) fn address_for_one_connection(&self) -> String {
+        let listener = TcpListener::bind("127.0.0.1:0").unwrap();
+        let address = listener.local_addr().unwrap().to_string();
+        let state = self.0.clone();
+        std::thread::spawn(move || {
+            let (first, _) = listener.accept().unwrap();
+            std::thread::spawn(move || serve(first, &state));
+            listener.incoming().for_each(drop);
+        });
+        address
+    }
 }
 
 fn serve(mut stream: TcpStream, state: &Mutex<State>) -> std::io::Result<()> {

@@ -1,8 +1,9 @@
 //! Readers whose topic is recreated, truncated or deleted, against the mock broker.
 
 use super::KafkaSource;
-use super::harness::{KafkaHarness, until};
+use super::harness::{DEADLINE, KafkaHarness, until};
 use super::mock::{Log, Mock};
+use crate::position::PartitionPosition;
 use arrow::array::AsArray;
 use arrow::datatypes::Int64Type;
 use holdfast_dataflow::connector::{
@@ -10,7 +11,8 @@ use holdfast_dataflow::connector::{
 };
 use holdfast_dataflow::rejection::RecordOrigin;
 use holdfast_dataflow::retractions::RepeatedRows;
-use holdfast_kafka_client::ResponseError;
+use holdfast_kafka_client::{KafkaCluster, ResponseError};
+use std::time::Duration;
 
 const EARLIEST: &str = "scan.startup.mode=earliest-offset";
 
@@ -333,4 +335,59 @@ fn a_paused_partition_keeps_its_position_and_its_order_while_another_is_read() {
         assert_eq!(read(reader, 8), [0, 1, 2, 3, 4, 5, 6, 7]);
     }
     assert_eq!(harness.warnings(), "");
+}
+
+#[test]
+fn a_new_client_finds_its_cluster_after_the_bootstrap_address_is_retired() {
+    let (harness, mock) = KafkaHarness::mocked(1);
+    let servers = format!(
+        "properties.bootstrap.servers={}",
+        mock.address_for_one_connection()
+    );
+    let settings = KafkaSource::new(&harness.table(&servers))
+        .unwrap()
+        .reading
+        .settings
+        .clone();
+    let finds_topic = || {
+        let cluster = KafkaCluster::new(settings.clone(), Duration::ZERO);
+        crate::errors::wait(DEADLINE, move || async move { cluster.topics(None, false).await }).is_ok()
+    };
+    assert!(finds_topic());
+    assert!(finds_topic());
+    mock.state().cluster += 1;
+    assert!(!finds_topic(), "the address belongs to another cluster now");
+}
+
+#[test]
+fn a_truncate_event_is_announced_and_passed_only_in_a_topic_with_one_partition() {
+    for partitions in [1, 2] {
+        let (harness, mock) = KafkaHarness::mocked(partitions);
+        for value in [
+            r#"{"op":"c","after":{"id":1}}"#,
+            r#"{"op":"t"}"#,
+            r#"{"op":"c","after":{"id":2}}"#,
+        ] {
+            mock.state().append_value(0, value);
+        }
+        let mut table = harness.table(&format!("{EARLIEST}|value.format=debezium-json"));
+        table.truncate_events.insert(Default::default()).enable();
+        let mut reader = harness.reader(&table);
+        if partitions > 1 {
+            assert!(failure(&mut reader).contains("offset 1: the message truncates its table, but"));
+            continue;
+        }
+        let mut seen = Vec::new();
+        until("both rows", || {
+            let what = match reader.poll(100).unwrap() {
+                SourcePoll::Changes(..) => "row",
+                SourcePoll::Marker(_) => "marker",
+                _ => return false,
+            };
+            let positions = PartitionPosition::of_splits(&reader.snapshot().unwrap()).unwrap();
+            seen.push((what, positions[0].1.next));
+            seen.len() == 4
+        });
+        assert_eq!(seen, [("row", 1), ("marker", 1), ("marker", 2), ("row", 3)]);
+    }
 }
