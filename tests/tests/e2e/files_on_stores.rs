@@ -8,7 +8,9 @@ use holdfast_base::testing::{sink_context, source_context, test_table};
 use holdfast_common::config::Configuration;
 use holdfast_common::{AttemptId, CheckpointId};
 use holdfast_dataflow::catalog::{CatalogAction, CatalogRequest, CatalogResponse};
-use holdfast_dataflow::connector::{Committable, ConnectorRegistry, SinkContext, SinkWriter, SourcePoll};
+use holdfast_dataflow::connector::{
+    CommitScope, Committable, ConnectorRegistry, SinkContext, SinkWriter, SourcePoll,
+};
 use holdfast_dataflow::graph::TableSpec;
 use std::ops::Range;
 use std::path::Path;
@@ -50,6 +52,7 @@ fn check(store: &dyn Store) -> Result<()> {
     // Each partition of the CSV table has a file of two parts.
     check_files(store, &*registry, tmp.path(), "csv", 1_000_000)?;
     check_files(store, &*registry, tmp.path(), "parquet", 500_000)?;
+    check_merged_files(store, &*registry, tmp.path())?;
     check_iceberg(store, &*registry, tmp.path())
 }
 
@@ -99,6 +102,49 @@ fn read(registry: &dyn ConnectorRegistry, table: &TableSpec) -> Result<Vec<i64>>
     }
     rows.sort_unstable();
     Ok(rows)
+}
+
+/// Each partition's pieces become a file of two parts, which a fallback then cuts.
+fn check_merged_files(store: &dyn Store, registry: &dyn ConnectorRegistry, tmp: &Path) -> Result<()> {
+    let url = store.url("merged");
+    let options = [
+        ("path", url.as_str()),
+        ("format", "csv"),
+        ("sink.rolling-policy.rollover-interval", "1 h"),
+    ];
+    let mut table = test_table("filesystem", &options, &COLUMNS);
+    table.partitioned_by = vec![1];
+    let sink = registry.sink(&table)?;
+    let mut writer = sink.writer(context(tmp))?;
+    let job = sink_context().job;
+    for (checkpoint, rows) in [(1, 0..4), (2, 4..1_000_000)] {
+        let scope = CommitScope {
+            job,
+            attempt: AttemptId(1),
+            checkpoint: Some(CheckpointId(checkpoint)),
+            publishes_all: checkpoint == 2,
+            retained: vec![CheckpointId(1)],
+            ..CommitScope::default()
+        };
+        let committables = prepare(&mut *writer, &table, checkpoint, rows)?;
+        sink.commit_in(&scope, &committables)?;
+        sink.commit_in(&scope, &committables)?;
+    }
+    ensure!(
+        read(registry, &table)?.into_iter().eq(0..1_000_000),
+        "wrong rows in merged files"
+    );
+    sink.conclude(&CommitScope {
+        is_last: true,
+        ..CommitScope::of_recovery(job, AttemptId(2), Some(CheckpointId(1)))
+    })?;
+    let left = store.list("merged/")?;
+    ensure!(left.len() == 2, "the job's end has left {left:?}");
+    ensure!(
+        read(registry, &table)?.into_iter().eq(0..4),
+        "wrong rows in cut files"
+    );
+    Ok(())
 }
 
 fn check_files(

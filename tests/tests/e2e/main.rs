@@ -75,6 +75,7 @@ mod random_faults;
 mod recover;
 mod redis;
 mod rescale;
+mod rolling_files;
 mod s3;
 mod savepoints;
 mod secrets;
