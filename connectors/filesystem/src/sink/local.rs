@@ -22,13 +22,15 @@ use serde::{Deserialize, Serialize};
 use std::collections::BTreeSet;
 use std::fs::File;
 use std::path::{Path, PathBuf};
-use std::sync::Arc;
+use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
 const VERSION: u32 = 1;
 
 /// Listings of recovery before it gives up: a directory that is never clean has another writer.
 const SWEEPS_MAX: usize = 100;
+/// A restart waits for the listing of a directory with so many names at most. A table without partitions may have millions.
+pub(super) const NAMES_WAITED_FOR: usize = 10_000;
 
 /// Makes an open file, or the names in an open directory, durable. Handed in, so that tests can fail it.
 pub(super) type SyncFile = fn(&File) -> std::io::Result<()>;
@@ -47,6 +49,7 @@ fn below(directory: &Path, folder: &str) -> PathBuf {
 }
 
 /// A checked sink table.
+#[derive(Clone)]
 pub(super) struct LocalSink {
     pub(super) directory: PathBuf,
     pub(super) output: Arc<SinkOptions>,
@@ -119,6 +122,45 @@ impl LocalSink {
             }
         }
         Ok(paths)
+    }
+
+    fn remove_abandoned(&self, scope: &CommitScope) -> Result<(), ConnectorError> {
+        let is_abandoned = |name: &str| {
+            let parsed = names::parse(split_folder(name).1, scope.job, self.output.extension);
+            parsed.is_some_and(|name| name.is_abandoned(scope.attempt, scope.checkpoint))
+        };
+        let mut listed = BTreeSet::new();
+        let list = || {
+            // Only a commit puts files into partitions.
+            let paths = self.list(is_abandoned, !scope.is_newest, &mut listed)?;
+            for path in &paths {
+                names::check_removable(path, scope.checkpoint)?;
+            }
+            Ok(paths)
+        };
+        self.sweep(list, is_abandoned)?;
+        // Also when nothing was left: an earlier recovery may have removed it and crashed before its sync.
+        listed.iter().try_for_each(|dir| sync_directory(self.sync, dir))
+    }
+
+    /// For a recovery without committed output to undo. It finds only hidden files, which cost nothing but space, so a failure
+    /// is ignored. A directory has one such thread at a time, also if a job restarts in a loop.
+    fn remove_abandoned_later(&self, scope: &CommitScope) {
+        static BUSY: Mutex<BTreeSet<PathBuf>> = Mutex::new(BTreeSet::new());
+        let busy = || BUSY.lock().unwrap_or_else(PoisonError::into_inner);
+        if !busy().insert(self.directory.clone()) {
+            return;
+        }
+        let (sink, scope) = (self.clone(), scope.clone());
+        let started = std::thread::Builder::new()
+            .name("file-sweep".to_owned())
+            .spawn(move || {
+                let _ = sink.remove_abandoned(&scope);
+                busy().remove(&sink.directory);
+            });
+        if started.is_err() {
+            busy().remove(&self.directory);
+        }
     }
 
     /// See [`sweep`].
@@ -248,22 +290,14 @@ impl Sink for LocalSink {
         if !scope.recovers {
             return Ok(());
         }
-        let is_abandoned = |name: &str| {
-            let parsed = names::parse(split_folder(name).1, scope.job, self.output.extension);
-            parsed.is_some_and(|name| name.is_abandoned(scope.attempt, scope.checkpoint))
+        let is_large = || {
+            std::fs::read_dir(&self.directory).is_ok_and(|mut names| names.nth(NAMES_WAITED_FOR).is_some())
         };
-        let mut listed = BTreeSet::new();
-        let list = || {
-            // Only a commit puts files into partitions.
-            let paths = self.list(is_abandoned, !scope.is_newest, &mut listed)?;
-            for path in &paths {
-                names::check_removable(path, scope.checkpoint)?;
-            }
-            Ok(paths)
-        };
-        self.sweep(list, is_abandoned)?;
-        // Also when nothing was left: an earlier recovery may have removed it and crashed before its sync.
-        listed.iter().try_for_each(|dir| sync_directory(self.sync, dir))
+        if scope.is_newest && !scope.is_last && is_large() {
+            self.remove_abandoned_later(scope);
+            return Ok(());
+        }
+        self.remove_abandoned(scope)
     }
 }
 

@@ -6,6 +6,7 @@ use crate::io_error;
 use crate::sink::local::{rename_noreplace, sync_directory, sync_error};
 use holdfast_dataflow::connector::ConnectorError;
 use holdfast_formats::InputFile;
+use holdfast_runtime::hung_calls;
 use std::fs::File;
 use std::io::{BufWriter, ErrorKind, Write as _};
 use std::path::{Path, PathBuf};
@@ -42,7 +43,10 @@ fn write_durably(
 ) -> Result<(), ConnectorError> {
     let file = File::create_new(path).map_err(|e| io_error("create", path, e))?;
     let mut writer = BufWriter::new(&file);
-    fill(&mut |bytes| writer.write_all(bytes).map_err(|e| io_error("write", path, e)))?;
+    fill(&mut |bytes| {
+        hung_calls::progress();
+        writer.write_all(bytes).map_err(|e| io_error("write", path, e))
+    })?;
     writer.flush().map_err(|e| io_error("write", path, e))?;
     file.sync_all().map_err(|e| sync_error(path, e))
 }
@@ -112,6 +116,7 @@ impl TableFiles for LocalFiles {
 
     fn delete(&self, names: &[String]) -> Result<(), ConnectorError> {
         for name in names {
+            hung_calls::progress();
             let path = self.0.join(name);
             match std::fs::remove_file(&path) {
                 Err(e) if e.kind() != ErrorKind::NotFound => return Err(io_error("remove", &path, e)),

@@ -12,6 +12,7 @@ use holdfast_common::markers::COMMITTED_ROWS_LOST;
 use holdfast_common::{AttemptId, CheckpointId, JobId};
 use holdfast_dataflow::connector::{Changelog, CommitScope, ConnectorError};
 use holdfast_formats::InputFile;
+use holdfast_runtime::hung_calls;
 use std::collections::{BTreeMap, BTreeSet};
 use std::hash::{BuildHasher as _, RandomState};
 use std::sync::{Arc, Mutex, PoisonError, Weak};
@@ -219,7 +220,7 @@ impl Staging<'_> {
         change: impl Fn(&mut Ledger, bool) -> Result<(), ConnectorError>,
     ) -> Result<Stored, ConnectorError> {
         let turn = self.turn();
-        let _turn = turn.lock().unwrap_or_else(PoisonError::into_inner);
+        let _turn = hung_calls::unwatched(|| turn.lock()).unwrap_or_else(PoisonError::into_inner);
         for _ in 0..TRIES_MAX {
             let mut version = self.newest_version()?;
             match self.try_update(&mut version, &change) {
@@ -376,8 +377,7 @@ impl Staging<'_> {
             let running: Vec<_> = (0..others).filter_map(spawn).collect();
             running.into_iter().fold(work(), |result, thread| {
                 result.and(
-                    thread
-                        .join()
+                    hung_calls::unwatched(|| thread.join())
                         .unwrap_or_else(|panic| std::panic::resume_unwind(panic)),
                 )
             })

@@ -1,7 +1,7 @@
 //! What is visible when, on a local directory and on an in-memory object store.
 
 use super::*;
-use holdfast_dataflow::connector::ConnectorErrorKind;
+use holdfast_dataflow::connector::{CommitScope, ConnectorErrorKind};
 
 #[test]
 fn nothing_is_visible_before_the_commit_and_a_commit_may_be_repeated() {
@@ -315,6 +315,33 @@ fn recovery_syncs_the_directory_even_if_nothing_was_left_to_remove() {
     drop(harness.writer(1, 0));
     sink.recover(JOB, AttemptId(2), None).unwrap();
     assert_eq!(SYNCS.load(Ordering::SeqCst), 1);
+}
+
+#[test]
+fn a_restart_does_not_wait_for_the_listing_of_a_large_directory() {
+    use std::sync::Barrier;
+    static SYNC: Barrier = Barrier::new(2);
+    let harness = SinkHarness::new(None, &[]);
+    let mut writer = harness.writer(1, 0);
+    writer.write(&rows(0..1)).unwrap();
+    prepare(&mut *writer, 2);
+    let directory = std::path::Path::new(&harness.path);
+    let pending = directory.join(harness.all().pop_first().unwrap().0);
+    for number in 0..crate::sink::local::NAMES_WAITED_FOR {
+        std::fs::hard_link(&pending, directory.join(number.to_string())).unwrap();
+    }
+    // The sync ends the removal, and would block a recovery that waits for it.
+    let sink = local(&harness, |_| {
+        SYNC.wait();
+        Ok(())
+    });
+    let scope = CommitScope {
+        is_newest: true,
+        ..CommitScope::of_recovery(JOB, AttemptId(2), Some(CheckpointId(1)))
+    };
+    sink.conclude(&scope).unwrap();
+    SYNC.wait();
+    assert!(!pending.exists());
 }
 
 /// A worker that only seemed dead commits checkpoint 4 while another one goes back to checkpoint 3.
