@@ -3,7 +3,9 @@
 use anyhow::{Context, Result, ensure};
 use nix::sys::signal::Signal;
 use serde_json::Value;
+use std::fs::File;
 use std::net::TcpListener;
+use std::process::Command;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::thread::sleep;
 use std::time::{Duration, Instant};
@@ -219,6 +221,31 @@ fn an_operator_blocks_a_worker_and_the_block_outlives_the_leader() {
         ensure!(event["duration"] == 0, "{event}");
         let job = running.finish(cluster)?;
         ensure!(job.restarts == 1, "{} restarts", job.restarts);
+        Ok(())
+    });
+}
+
+/// Every commit reads the job's marker, and a read of a FIFO hangs as one of a lost mount does.
+#[test]
+fn a_commit_that_hangs_on_all_workers_is_reported_and_restarts_nothing() {
+    with_cluster("stalled-commit", Options::sized(1, 2).slots(1), |cluster| {
+        let running = Running::start(cluster, 6)?;
+        let marker = running.spec.raw.join(format!(".holdfast-{}", running.id.0));
+        let fifo = cluster.home().join("fifo");
+        ensure!(marker.exists() && Command::new("mkfifo").arg(&fifo).status()?.success());
+        std::fs::rename(&fifo, &marker)?;
+        wait::until_true("the problem 'job-stalled'", LATER, || {
+            let problems = cluster.rest().get("/v1/problems", SOON)?.to_string();
+            Ok(
+                problems.contains("job-stalled")
+                    && problems.contains("a commit has been blocked in one call"),
+            )
+        })?;
+        let writer = File::options().read(true).write(true).open(&marker)?;
+        std::fs::remove_file(&marker)?;
+        drop(writer);
+        let job = running.finish(cluster)?;
+        ensure!(job.restarts == 0, "{} restarts", job.restarts);
         Ok(())
     });
 }

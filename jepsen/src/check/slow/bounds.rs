@@ -25,7 +25,7 @@ pub struct Slowness {
     sync_ms: BTreeMap<String, u64>,
     /// One for each fault of the network.
     one_way_ms: Vec<u64>,
-    /// A worker's disk hangs. The blocklist does not probe it, so its jobs wait.
+    /// A worker's disk hangs. Its jobs move, but their pause is not judged.
     has_hung_worker: bool,
 }
 
