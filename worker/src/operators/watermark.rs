@@ -25,8 +25,6 @@ pub struct MinWatermarkSplit {
     pub watermark_ms: i64,
     /// When it last brought rows, or was listed.
     pub last_active_ms: u64,
-    /// How many others have the same watermark.
-    pub others: usize,
 }
 
 /// Watermarks of all splits of one subtask. Those that have ended cost a number each, however many there are: a file that
@@ -162,16 +160,20 @@ impl SplitWatermarks {
     /// The split that the subtask's watermark waits for.
     #[must_use]
     pub fn slowest(&self) -> Option<MinWatermarkSplit> {
-        let active = || self.live.iter().filter(|(_, live)| !live.idle);
-        let (split, live) = active().min_by_key(|(split, _)| self.of(**split))?;
-        let watermark_ms = self.of(*split);
-        let alike = active().filter(|(other, _)| self.of(**other) == watermark_ms);
+        let (watermark_ms, split) = self.active_from(NO_WATERMARK).next()?;
         Some(MinWatermarkSplit {
-            split: *split,
+            split,
             watermark_ms,
-            last_active_ms: live.last_active_ms,
-            others: alike.count() - 1,
+            last_active_ms: self.live.get(&split)?.last_active_ms,
         })
+    }
+
+    /// How many splits that are neither finished nor idle have this watermark.
+    #[must_use]
+    pub fn count_at(&self, watermark_ms: i64) -> usize {
+        self.active_from(watermark_ms)
+            .take_while(|(mark_ms, _)| *mark_ms == watermark_ms)
+            .count()
     }
 
     /// A split has finished.

@@ -103,9 +103,9 @@ impl HolderTracker {
             watermark_ms: now.watermark_ms,
             since_ms: first.since.now_ms,
             age_ms,
-            other_splits: now
-                .slowest
-                .map_or(0, |slowest| u32::try_from(slowest.others).unwrap_or(u32::MAX)),
+            other_splits: now.slowest.map_or(0, |slowest| {
+                u32::try_from(marks.count_at(slowest.watermark_ms) - 1).unwrap_or(u32::MAX)
+            }),
             idle_timeout_ms: marks.idle_timeout_ms(),
         });
         self.publish(clock.now_ms, marks, holder);

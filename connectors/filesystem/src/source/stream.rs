@@ -20,6 +20,8 @@ use std::path::{Path, PathBuf};
 pub(super) const WINDOW_BYTES_MAX: usize = RECORD_BYTES_MAX + 1;
 /// What the window grows by for a longer line. Less than a record, so that no other one gains from it.
 const LONG_LINE_STEP_BYTES: usize = RECORD_BYTES_MAX / 2;
+/// The first read of a small file has room for so many times its size, which most compressed text fits into.
+const FIRST_READ_FACTOR: usize = 8;
 
 enum StreamInput {
     /// The text is the file's bytes.
@@ -39,6 +41,8 @@ pub(super) struct TextStream {
     buffer: Vec<u8>,
     start: usize,
     end: usize,
+    /// What the next read asks for. Clearing a whole chunk would cost more than reading a small file.
+    read_bytes: usize,
     /// Offset of `start` in the text.
     offset: u64,
     /// Text still to be skipped before the window begins (what is compressed cannot be entered in the middle).
@@ -189,6 +193,8 @@ impl TextStream {
         if position.offset > 0 {
             check_same(path, coding, stat, position, &tail)?;
         }
+        let read_bytes =
+            usize::try_from(stat.size).map_or(usize::MAX, |size| size.saturating_mul(FIRST_READ_FACTOR));
         let stream = Self {
             path: path.to_path_buf(),
             input,
@@ -196,6 +202,7 @@ impl TextStream {
             start: tail.len(),
             end: tail.len(),
             buffer: tail,
+            read_bytes: read_bytes.clamp(HEAD_BYTES, SOURCE_CHUNK_BYTES),
             offset: position.offset,
             to_skip,
             until: None,
@@ -325,7 +332,7 @@ impl TextStream {
         let is_long_line = shown >= WINDOW_BYTES_MAX;
         let mut free_bytes = match is_long_line {
             true => LONG_LINE_STEP_BYTES.min(FILE_LINE_BYTES_MAX + 1 - shown),
-            false => SOURCE_CHUNK_BYTES.min(WINDOW_BYTES_MAX - shown),
+            false => self.read_bytes.min(WINDOW_BYTES_MAX - shown),
         };
         if let Some(until) = self.until {
             let left = until.saturating_sub(self.offset + shown as u64);
@@ -347,6 +354,9 @@ impl TextStream {
             if !is_long_line || read == free_bytes {
                 break;
             }
+        }
+        if read == free_bytes {
+            self.read_bytes = SOURCE_CHUNK_BYTES;
         }
         if self.to_skip > 0 {
             let skipped = usize::try_from(self.to_skip).map_or(read, |skip| skip.min(read));
