@@ -90,4 +90,31 @@ mod tests {
         assert_eq!(refused.check().unwrap_err().kind, ConnectorErrorKind::Io);
         assert!(writing.check().is_ok() && bad_row.check().is_ok());
     }
+
+    #[test]
+    fn a_store_is_read_again_and_stays_in_use_while_its_file_is_missing() {
+        use holdfast_runtime::tls::{ClientTls, ReloadingTls, StoreSource};
+        let folder = tempfile::tempdir().unwrap();
+        let path = folder.path().join("ca.pem");
+        let stores = ClientTls {
+            truststore: Some(StoreSource::File {
+                path: path.display().to_string(),
+                password: String::new(),
+            }),
+            ..ClientTls::default()
+        };
+        let [kept, renewed] = [stores.clone(), stores].map(ReloadingTls::new);
+        assert!(kept.current().is_err());
+        std::fs::write(&path, include_bytes!("../../common/runtime/testdata/ca.pem")).unwrap();
+        kept.current().unwrap();
+        let first = renewed.current().unwrap();
+        let is_read_again = (0..600).any(|_| {
+            std::thread::sleep(std::time::Duration::from_millis(100));
+            !Arc::ptr_eq(&first, &renewed.current().unwrap())
+        });
+        assert!(is_read_again);
+        // `kept` has read its store earlier than `renewed`, so its turn has come too.
+        std::fs::remove_file(&path).unwrap();
+        assert!(kept.current().is_ok());
+    }
 }

@@ -69,6 +69,8 @@ pub(super) struct State {
     /// The next fetches are answered with these errors, and after them so many are throttled.
     pub(super) fetch_errors: Vec<ResponseError>,
     pub(super) throttled: u32,
+    /// While there are any, fetch sessions are granted, and each is ended with one of these errors at its next request.
+    pub(super) session_errors: Vec<ResponseError>,
     /// The next request for the end is answered by a broker that has missed an election, and whose log ends here.
     pub(super) stale_end: Option<i64>,
     pub(super) produce_error: Option<ResponseError>,
@@ -296,6 +298,9 @@ impl State {
     }
 
     fn fetch(&mut self, request: &FetchRequest) -> FetchResponse {
+        if request.session_epoch > 0 || request.topics.is_empty() {
+            return FetchResponse::default().with_error_code(code(self.session_errors.pop()));
+        }
         let scripted = self.fetch_errors.pop();
         if scripted.is_none() && self.throttled > 0 {
             self.throttled -= 1;
@@ -342,7 +347,9 @@ impl State {
                     .with_records(Some(bytes.into()))
             });
         let topic = FetchableTopicResponse::default().with_topic_id(topic_id);
-        FetchResponse::default().with_responses(vec![topic.with_partitions(partitions.collect())])
+        FetchResponse::default()
+            .with_session_id(i32::from(!self.session_errors.is_empty()))
+            .with_responses(vec![topic.with_partitions(partitions.collect())])
     }
 
     fn produce(&mut self, request: &ProduceRequest) -> ProduceResponse {

@@ -11,7 +11,7 @@ use holdfast_dataflow::connector::{
 };
 use holdfast_dataflow::rejection::RecordOrigin;
 use holdfast_dataflow::retractions::RepeatedRows;
-use holdfast_kafka_client::{KafkaCluster, ResponseError};
+use holdfast_kafka_client::{FetchPosition, KafkaCluster, ResponseError};
 use std::time::Duration;
 
 const EARLIEST: &str = "scan.startup.mode=earliest-offset";
@@ -390,4 +390,38 @@ fn a_truncate_event_is_announced_and_passed_only_in_a_topic_with_one_partition()
         });
         assert_eq!(seen, [("row", 1), ("marker", 1), ("marker", 2), ("row", 3)]);
     }
+}
+
+#[test]
+fn a_fetch_opens_a_new_session_when_the_broker_has_ended_the_last() {
+    use ResponseError::{FetchSessionIdNotFound, FetchSessionTopicIdError, InvalidFetchSessionEpoch};
+    let (harness, mock) = KafkaHarness::mocked(1);
+    mock.state().append(0, 0..3);
+    mock.state().session_errors = vec![
+        FetchSessionIdNotFound,
+        InvalidFetchSessionEpoch,
+        FetchSessionTopicIdError,
+    ];
+    let reading = KafkaSource::new(&harness.table(EARLIEST)).unwrap().reading;
+    let ends = crate::errors::wait(DEADLINE, move || async move {
+        let cluster = KafkaCluster::new(reading.settings.clone(), Duration::ZERO);
+        let topic = cluster.topics(None, false).await?.remove(0);
+        let starts = [FetchPosition {
+            topic: topic.name,
+            topic_id: topic.id,
+            partition: 0,
+            leader_epoch: Some(0),
+            offset: 0,
+        }];
+        let mut ends = Vec::new();
+        for _ in 0..5 {
+            let fetched = cluster
+                .fetch_in_session(0, &starts, false, reading.limits)
+                .await?;
+            ends.extend(fetched.partitions.iter().map(|one| one.records.end_offset()));
+        }
+        Ok(ends)
+    });
+    assert_eq!(ends.unwrap(), [Some(3); 5]);
+    assert!(mock.state().session_errors.is_empty());
 }
