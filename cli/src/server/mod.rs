@@ -21,6 +21,7 @@ use holdfast_local::random::SystemRandom;
 use holdfast_raft::StartError;
 use holdfast_runtime::security::{Endpoint, Security};
 use holdfast_zookeeper::ZooKeeperError;
+use key_rotation::KeyRotation;
 use std::net::ToSocketAddrs;
 use std::ops::ControlFlow;
 use std::sync::Arc;
@@ -54,8 +55,8 @@ pub fn coordinator(args: &CoordinatorArgs) -> Result<Exit, CliError> {
         ));
         holdfast_raft::delay_syncs_by(file.clone());
     }
-    key_rotation::watch(&args.process)?;
-    run(ServerRole::Coordinator, &loaded, &warnings)
+    let keys = KeyRotation::of(&args.process)?;
+    run(ServerRole::Coordinator, &loaded, &warnings, keys)
 }
 
 /// `worker`.
@@ -64,15 +65,19 @@ pub fn coordinator(args: &CoordinatorArgs) -> Result<Exit, CliError> {
 /// See [`crate::exit`].
 pub fn worker(args: &ProcessArgs) -> Result<Exit, CliError> {
     let loaded = config::load(args.config.as_deref(), &args.define)?;
-    key_rotation::watch(args)?;
-    run(ServerRole::Worker, &loaded, &[])
+    run(ServerRole::Worker, &loaded, &[], KeyRotation::of(args)?)
 }
 
 /// Logs the warnings about the settings, and runs until SIGTERM or SIGINT.
 ///
 /// # Errors
 /// See [`crate::exit`].
-pub fn run(role: ServerRole, loaded: &Loaded, warnings: &[String]) -> Result<Exit, CliError> {
+pub(crate) fn run(
+    role: ServerRole,
+    loaded: &Loaded,
+    warnings: &[String],
+    keys: Option<KeyRotation>,
+) -> Result<Exit, CliError> {
     let config = &match holdfast_common::config::yarn::applies(&loaded.config) {
         true => with_container(role, &loaded.config)?,
         false => with_pod(role, &loaded.config)?,
@@ -102,6 +107,9 @@ pub fn run(role: ServerRole, loaded: &Loaded, warnings: &[String]) -> Result<Exi
         })
         .build()
         .map_err(|e| CliError::failed(e).context("failed to start the runtime"))?;
+    if let Some(keys) = keys {
+        runtime.spawn(keys.watch());
+    }
     let mut shutdown = Box::pin(runtime.block_on(async { stop_signal() })?);
     let outcome = match install_security(config, for_clients, &runtime, &mut shutdown)? {
         ControlFlow::Continue(()) => runtime.block_on(serve(role, config, shutdown)),

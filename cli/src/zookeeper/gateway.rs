@@ -33,7 +33,7 @@ pub(super) fn gateway(args: &GatewayArgs) -> Result<Exit, CliError> {
              pass --port for a plain port that every user of this machine can reach",
         ));
     }
-    server::run(ServerRole::Gateway, &loaded, &[])
+    server::run(ServerRole::Gateway, &loaded, &[], None)
 }
 
 /// The `-D` flags, followed by those that the other flags stand for.

@@ -22,7 +22,7 @@ use std::time::Duration;
 
 /// With one of three DataNodes lost, a third of the tries succeed, and all of these fail for about one file in 300,000.
 const TRIES_MAX: u32 = 32;
-/// A lost machine does not refuse connections. Tries that take longer than this, and the time for their bytes, are joined by further ones.
+/// A lost machine does not refuse connections. Further tries begin after this time, and the time for the bytes.
 const STALL_TIME: Duration = Duration::from_secs(3);
 const STALL_BYTES_PER_SECOND: u64 = 4 << 20;
 const TRIES_PER_STALL: u32 = 2;
@@ -33,7 +33,7 @@ const HEAD_BYTES: usize = 16 << 20;
 const UPLOAD_BLOCK_BYTES: u64 = 256 << 20;
 
 /// A file under its temporary name. Dropping it deletes the file.
-struct TemporaryFile {
+struct HdfsTemporaryFile {
     client: Client,
     /// Empty once the file has its final name.
     path: String,
@@ -41,7 +41,7 @@ struct TemporaryFile {
     replication: Option<u32>,
 }
 
-impl Drop for TemporaryFile {
+impl Drop for HdfsTemporaryFile {
     fn drop(&mut self) {
         let (client, path) = (self.client.clone(), std::mem::take(&mut self.path));
         if !path.is_empty()
@@ -53,7 +53,7 @@ impl Drop for TemporaryFile {
     }
 }
 
-impl TemporaryFile {
+impl HdfsTemporaryFile {
     async fn rename(mut self, target: &Path, overwrites: bool) -> Result<PutResult, HdfsError> {
         if let Some(replication) = self.replication {
             self.client.set_replication(&self.path, replication).await?;
@@ -96,7 +96,7 @@ impl<'a> PipelineSearch<'a> {
     }
 
     /// Returns the first try that succeeds. A slow try is not cancelled, because all of HDFS may be slow.
-    async fn run(&self) -> Result<(TemporaryFile, FileWriter), HdfsError> {
+    async fn run(&self) -> Result<(HdfsTemporaryFile, FileWriter), HdfsError> {
         let stall_time = STALL_TIME + Duration::from_secs(self.size() / STALL_BYTES_PER_SECOND);
         let first_path = self.temporary_path();
         let mut running = FuturesUnordered::new();
@@ -143,7 +143,7 @@ impl<'a> PipelineSearch<'a> {
         self.defaults.get().is_some()
     }
 
-    async fn try_once(&self, path: String) -> Result<(TemporaryFile, FileWriter), HdfsError> {
+    async fn try_once(&self, path: String) -> Result<(HdfsTemporaryFile, FileWriter), HdfsError> {
         let (mut options, mut replication) = (WriteOptions::default(), None);
         if let Some(&(replicas, block_bytes)) = self.defaults.get() {
             let file_bytes = if self.is_whole {
@@ -157,7 +157,7 @@ impl<'a> PipelineSearch<'a> {
             options.replication = replication.map(|replicas| replicas - 1);
         }
         let mut writer = self.client.create(&path, options).await?;
-        let file = TemporaryFile {
+        let file = HdfsTemporaryFile {
             client: self.client.clone(),
             path,
             replication,
@@ -218,7 +218,7 @@ pub(super) async fn put(
 enum UploadState {
     /// The bytes so far, fewer than [`HEAD_BYTES`].
     Collecting(Vec<Bytes>),
-    Writing(TemporaryFile, Box<FileWriter>),
+    Writing(HdfsTemporaryFile, Box<FileWriter>),
     /// Completed, aborted or failed.
     Ended,
 }

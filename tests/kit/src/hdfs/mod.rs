@@ -1,4 +1,5 @@
-//! A real HDFS on loopback: Hadoop's `MiniDFSCluster` with two NameNodes in one JVM. It has one DataNode, or those of [`datanodes`].
+//! A real HDFS on loopback: Hadoop's `MiniDFSCluster` with two NameNodes in one JVM.
+//! It has one DataNode, or those of [`datanodes`].
 //!
 //! `HDFS_LIBS` names the folder with its jars. Hadoop's own client reads and writes for the tests.
 
