@@ -3,8 +3,8 @@
 //! A source without `source.monitor-interval` reads the files that exist when the job first starts, and ends.
 //!
 //! A sink closes its files at every checkpoint. Once that is complete, it renames them, or stages them to be merged if the table
-//! has a rolling interval or `auto-compaction`. One worker commits for all subtasks, so **workers on several machines need a shared directory** or a
-//! store. Sources need one too: any worker may have to read any file.
+//! has a rolling interval or `auto-compaction`. One worker commits for all subtasks, so **workers on several machines need a
+//! shared directory** or a store. Sources need one too: any worker may have to read any file.
 
 mod factory;
 mod option_tables;

@@ -144,7 +144,7 @@ impl LocalSink {
     }
 
     /// For a recovery without committed output to undo. It finds only hidden files, which cost nothing but space, so a failure
-    /// is ignored. A directory has one such thread at a time, also if a job restarts in a loop.
+    /// is ignored. A directory has one such sweep at a time, also if a job restarts in a loop.
     fn remove_abandoned_later(&self, scope: &CommitScope) {
         static BUSY: Mutex<BTreeSet<PathBuf>> = Mutex::new(BTreeSet::new());
         let busy = || BUSY.lock().unwrap_or_else(PoisonError::into_inner);
@@ -152,15 +152,11 @@ impl LocalSink {
             return;
         }
         let (sink, scope) = (self.clone(), scope.clone());
-        let started = std::thread::Builder::new()
-            .name("file-sweep".to_owned())
-            .spawn(move || {
-                let _ = sink.remove_abandoned(&scope);
-                busy().remove(&sink.directory);
-            });
-        if started.is_err() {
-            busy().remove(&self.directory);
-        }
+        holdfast_runtime::io_pool::spawn(move || async move {
+            let directory = sink.directory.clone();
+            let _ = holdfast_runtime::blocking(move || sink.remove_abandoned(&scope)).await;
+            busy().remove(&directory);
+        });
     }
 
     /// See [`sweep`].

@@ -30,7 +30,7 @@ pub(super) struct Piece {
 
 /// One subtask's committable for one checkpoint. Without pieces it only reports the time.
 #[derive(Debug, Clone, Serialize, Deserialize)]
-pub(super) struct Report {
+pub(super) struct StagingReport {
     pub(super) job: JobId,
     /// See [`names::short_uid`].
     pub(super) sink: String,
@@ -132,7 +132,7 @@ pub(super) struct Ledger {
 
 impl Ledger {
     /// Adds a report's pieces as rows of the checkpoint that commits them, unless it has them.
-    pub(super) fn apply(&mut self, report: &Report, checkpoint: CheckpointId) {
+    pub(super) fn apply(&mut self, report: &StagingReport, checkpoint: CheckpointId) {
         let Some(staged) = report.staged.as_ref().filter(|_| report.attempt >= self.attempt) else {
             return;
         };

@@ -15,7 +15,7 @@
 mod ledger;
 mod local_files;
 mod merge;
-mod object_files;
+mod remote_files;
 mod small_files;
 mod staging;
 #[cfg(test)]
@@ -66,16 +66,16 @@ impl RollingSink {
     pub(super) fn on_store(sink: ObjectSink) -> Self {
         let target = sink.target.clone();
         Self {
-            files: target.map(|target| Arc::new(object_files::ObjectFiles(target)) as Arc<dyn TableFiles>),
+            files: target.map(|target| Arc::new(remote_files::RemoteFiles(target)) as Arc<dyn TableFiles>),
             output: sink.output.clone(),
             direct: Box::new(sink),
         }
     }
 
-    fn staging(&self, job: JobId) -> Result<Staging<'_>, ConnectorError> {
+    fn staging(&self, job: JobId) -> Result<Staging, ConnectorError> {
         Ok(Staging {
-            files: self.files.as_deref().map_err(Clone::clone)?,
-            output: &self.output,
+            files: self.files.clone()?,
+            output: self.output.clone(),
             job: short_job(job),
         })
     }

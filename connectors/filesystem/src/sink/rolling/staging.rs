@@ -4,18 +4,20 @@
 //! stored before it is carried out, as the ledger's next version, which is created only if it is absent. A worker acts on a
 //! version only after a listing has shown that it is the highest.
 
-use super::ledger::{Ledger, Merge, Piece, Report};
+use super::ledger::{Ledger, Merge, Piece, StagingReport};
 use super::merge;
 use crate::sink::names::{self, short_job};
 use crate::sink::output::SinkOptions;
+use futures::{StreamExt as _, stream};
 use holdfast_common::markers::COMMITTED_ROWS_LOST;
 use holdfast_common::{AttemptId, CheckpointId, JobId};
 use holdfast_dataflow::connector::{Changelog, CommitScope, ConnectorError};
 use holdfast_formats::InputFile;
-use holdfast_runtime::hung_calls;
+use holdfast_runtime::{hung_calls, io_pool};
 use std::collections::{BTreeMap, BTreeSet};
 use std::hash::{BuildHasher as _, RandomState};
 use std::sync::{Arc, Mutex, PoisonError, Weak};
+use std::time::Duration;
 
 /// What a ledger's file begins with, its format's version included.
 const LEDGER: &[u8] = b"ledger 1 ";
@@ -70,9 +72,10 @@ pub(super) trait TableFiles: Send + Sync {
 }
 
 /// One job's staging directory in one table.
-pub(super) struct Staging<'a> {
-    pub(super) files: &'a dyn TableFiles,
-    pub(super) output: &'a SinkOptions,
+#[derive(Clone)]
+pub(super) struct Staging {
+    pub(super) files: Arc<dyn TableFiles>,
+    pub(super) output: Arc<SinkOptions>,
     /// See [`short_job`].
     pub(super) job: String,
 }
@@ -83,9 +86,13 @@ struct Stored {
     ledger: Ledger,
 }
 
-impl Staging<'_> {
+impl Staging {
     /// Adds the reports' pieces to their files, and publishes the files that are due.
-    pub(super) fn commit(&self, scope: &CommitScope, reports: &[Report]) -> Result<(), ConnectorError> {
+    pub(super) fn commit(
+        &self,
+        scope: &CommitScope,
+        reports: &[StagingReport],
+    ) -> Result<(), ConnectorError> {
         // The numbers of an ancestor's checkpoints are not those of the scope. A plain scope names no job.
         let is_own = scope.job == JobId::default() || short_job(scope.job) == self.job;
         let prepared = reports.iter().map(|report| report.checkpoint).max();
@@ -120,7 +127,7 @@ impl Staging<'_> {
     ///
     /// # Errors
     /// If a user or a loader has removed it.
-    fn has_ended(&self, reports: &[Report], may_have_ended: bool) -> Result<bool, ConnectorError> {
+    fn has_ended(&self, reports: &[StagingReport], may_have_ended: bool) -> Result<bool, ConnectorError> {
         let mut pieces = reports
             .iter()
             .flat_map(|report| &report.staged)
@@ -357,31 +364,40 @@ impl Staging<'_> {
                 .iter()
                 .try_for_each(|merge| self.merge(ledger, merge));
         }
-        self.merge_in_threads(ledger, small, SMALL_MERGES_MAX)?;
-        self.merge_in_threads(ledger, large, LARGE_MERGES_MAX)
+        self.merge_concurrently(ledger, small, SMALL_MERGES_MAX)?;
+        self.merge_concurrently(ledger, large, LARGE_MERGES_MAX)
     }
 
-    fn merge_in_threads(
+    /// All merges have ended when it returns, also after a failure.
+    fn merge_concurrently(
         &self,
         ledger: &Ledger,
         merges: Vec<&Merge>,
-        threads: usize,
+        at_once: usize,
     ) -> Result<(), ConnectorError> {
-        let others = threads.min(merges.len()).saturating_sub(1);
-        let waiting = Mutex::new(merges.into_iter());
-        let next = || waiting.lock().unwrap_or_else(PoisonError::into_inner).next();
-        let work = || std::iter::from_fn(next).try_for_each(|merge| self.merge(ledger, merge));
-        std::thread::scope(|scope| {
-            // The caller does the work of a thread that cannot be started.
-            let spawn = |_| std::thread::Builder::new().spawn_scoped(scope, work).ok();
-            let running: Vec<_> = (0..others).filter_map(spawn).collect();
-            running.into_iter().fold(work(), |result, thread| {
-                result.and(
-                    hung_calls::unwatched(|| thread.join())
-                        .unwrap_or_else(|panic| std::panic::resume_unwind(panic)),
-                )
-            })
-        })
+        if merges.len() <= 1 {
+            return merges.into_iter().try_for_each(|merge| self.merge(ledger, merge));
+        }
+        let shared = Arc::new((self.clone(), ledger.clone()));
+        let merges: Vec<Merge> = merges.into_iter().cloned().collect();
+        let run = move || {
+            let start = move |merge: Merge| {
+                let shared = shared.clone();
+                holdfast_runtime::blocking(move || shared.0.merge(&shared.1, &merge))
+            };
+            stream::iter(merges)
+                .map(start)
+                .buffer_unordered(at_once)
+                .collect::<Vec<_>>()
+        };
+        let interrupted =
+            |reason: String| ConnectorError::io(format!("a merge of staged files was interrupted: {reason}"));
+        // Each request to a store has its own timeout.
+        let results = io_pool::block_on(Duration::MAX, run);
+        for result in results.map_err(|e| interrupted(e.to_string()))? {
+            result.map_err(|e| interrupted(e.to_string()))??;
+        }
+        Ok(())
     }
 
     fn merge(&self, ledger: &Ledger, merge: &Merge) -> Result<(), ConnectorError> {
@@ -419,7 +435,7 @@ impl Staging<'_> {
         let layout = &ledger.layouts[merge.layout];
         let temp = self.temp_name(merge.attempt);
         let created = self.files.create(&merge.target, &temp, &|append| {
-            merge::write(self.files, self.output, layout, merge, append)
+            merge::write(&*self.files, &self.output, layout, merge, append)
         })?;
         // An object store also refuses a write while another one is under way, which may still fail.
         match created || self.files.has(&merge.target)? {

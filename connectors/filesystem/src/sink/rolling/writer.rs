@@ -1,6 +1,6 @@
 //! Puts a subtask's pieces of one checkpoint into one committable, and goes on reporting the time until their files are due.
 
-use super::ledger::{Piece, Report, StagedRows};
+use super::ledger::{Piece, StagedRows, StagingReport};
 use super::small_files::FileCount;
 use crate::sink::names::short_uid;
 use crate::sink::output::SinkOptions;
@@ -15,7 +15,7 @@ use serde::{Deserialize, Serialize};
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
-/// What a [`Report`] begins with, version included. Records of files begin with a brace.
+/// What a [`StagingReport`] begins with, version included. Records of files begin with a brace.
 const REPORT: &[u8] = b"staged 1 ";
 /// The same for a piece, which never leaves the writer.
 const PIECE: &[u8] = b"piece ";
@@ -49,7 +49,7 @@ pub(in crate::sink) fn piece_record(name: String, part: &PartFile) -> Result<Vec
 }
 
 /// `None` for the committable of a file that is not staged.
-pub(super) fn decode_report(data: &[u8]) -> Result<Option<Report>, ConnectorError> {
+pub(super) fn decode_report(data: &[u8]) -> Result<Option<StagingReport>, ConnectorError> {
     let report = data.strip_prefix(REPORT).map(serde_json::from_slice);
     report.transpose().map_err(wrong_record)
 }
@@ -66,13 +66,13 @@ pub(in crate::sink) fn folders_of(data: &[u8]) -> Result<Vec<String>, ConnectorE
 
 pub(super) struct RollingWriter {
     files: Box<dyn SinkWriter>,
-    reporter: Arc<Mutex<Reporter>>,
+    reporter: Arc<Mutex<StagingReporter>>,
     completed: CheckpointId,
     has_ended: bool,
 }
 
 /// Shared with the prepare jobs, which run one after the other.
-struct Reporter {
+struct StagingReporter {
     context: SinkContext,
     output: Arc<SinkOptions>,
     location: String,
@@ -85,7 +85,7 @@ struct Reporter {
 
 /// What a writer knows at a barrier.
 #[derive(Clone, Copy)]
-struct Barrier {
+struct WriterProgress {
     checkpoint: CheckpointId,
     completed: CheckpointId,
     has_ended: bool,
@@ -98,7 +98,7 @@ impl RollingWriter {
         output: Arc<SinkOptions>,
         location: String,
     ) -> Self {
-        let reporter = Reporter {
+        let reporter = StagingReporter {
             context,
             output,
             location,
@@ -115,11 +115,11 @@ impl RollingWriter {
     }
 }
 
-impl Reporter {
+impl StagingReporter {
     /// Replaces the records of pieces by a report.
     fn report(
         &mut self,
-        barrier: Barrier,
+        progress: WriterProgress,
         records: Vec<Committable>,
     ) -> Result<Vec<Committable>, ConnectorError> {
         let (mut committables, mut sizes) = (Vec::new(), Vec::new());
@@ -141,12 +141,12 @@ impl Reporter {
             return Ok(committables);
         };
         // The final checkpoint needs a commit, which removes the ledger.
-        if pieces.is_empty() && self.due_ms.is_none() && !barrier.has_ended {
+        if pieces.is_empty() && self.due_ms.is_none() && !progress.has_ended {
             return Ok(committables);
         }
         let subtask = self.context.subtask;
         let needs_ledger =
-            self.due_ms.is_some() && self.first_staged.is_some_and(|first| first <= barrier.completed);
+            self.due_ms.is_some() && self.first_staged.is_some_and(|first| first <= progress.completed);
         let staged = (!pieces.is_empty()).then(|| StagedRows {
             group: if policy.compacts { 0 } else { subtask },
             layout: self.output.layout.clone(),
@@ -156,24 +156,24 @@ impl Reporter {
             pieces,
         });
         if let Some(staged) = &staged {
-            self.first_staged.get_or_insert(barrier.checkpoint);
+            self.first_staged.get_or_insert(progress.checkpoint);
             self.due_ms = self
                 .due_ms
                 .max(Some(staged.rollover_at_ms.min(staged.inactive_at_ms)));
         }
         self.due_ms.take_if(|due_ms| *due_ms <= now_ms);
-        let report = Report {
+        let report = StagingReport {
             job: self.context.job,
             sink: short_uid(&self.context.uid),
             attempt: self.context.attempt,
             subtask,
-            checkpoint: barrier.checkpoint,
+            checkpoint: progress.checkpoint,
             now_ms,
             needs_ledger,
             staged,
         };
         committables.push(Committable {
-            checkpoint: barrier.checkpoint,
+            checkpoint: progress.checkpoint,
             subtask,
             deadline: None,
             data: encode(REPORT, &report)?,
@@ -229,7 +229,7 @@ impl SinkWriter for RollingWriter {
     fn prepare(&mut self, checkpoint: CheckpointId) -> Result<PrepareJob, ConnectorError> {
         let files = self.files.prepare(checkpoint)?;
         let reporter = self.reporter.clone();
-        let barrier = Barrier {
+        let progress = WriterProgress {
             checkpoint,
             completed: self.completed,
             has_ended: self.has_ended,
@@ -239,7 +239,7 @@ impl SinkWriter for RollingWriter {
             reporter
                 .lock()
                 .unwrap_or_else(PoisonError::into_inner)
-                .report(barrier, records)
+                .report(progress, records)
         }))
     }
 }

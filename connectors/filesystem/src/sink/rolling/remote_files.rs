@@ -17,7 +17,7 @@ use std::sync::Arc;
 /// Deletions at a time.
 const CONCURRENT_REQUESTS: usize = 32;
 
-pub(super) struct ObjectFiles(pub(super) Arc<ObjectTarget>);
+pub(super) struct RemoteFiles(pub(super) Arc<ObjectTarget>);
 
 /// A piece that is fetched as a whole.
 struct Fetched(Bytes);
@@ -46,7 +46,7 @@ async fn fetch(target: Arc<ObjectTarget>, name: String) -> Result<Bytes, Connect
     body.await.map_err(|e| target.failed("read", &name, &e))
 }
 
-impl ObjectFiles {
+impl RemoteFiles {
     /// Runs a request that carries about `bytes`. The outer error is its timeout.
     fn request<T: Send + 'static, F: Future<Output = object_store::Result<T>> + Send + 'static>(
         &self,
@@ -82,7 +82,7 @@ impl ObjectFiles {
     }
 }
 
-impl TableFiles for ObjectFiles {
+impl TableFiles for RemoteFiles {
     fn url(&self) -> String {
         self.0.location.url.clone()
     }
