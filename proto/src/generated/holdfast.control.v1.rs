@@ -220,7 +220,9 @@ pub struct AttemptReport {
     pub is_partial: bool,
     /// The local directories that the tasks here write. Leaders before feature level 5 ignore them.
     #[prost(message, repeated, tag = "110")]
-    pub output_directories: ::prost::alloc::vec::Vec<super::super::snapshot::v1::OutputDirectory>,
+    pub output_directories: ::prost::alloc::vec::Vec<
+        super::super::snapshot::v1::OutputDirectory,
+    >,
 }
 /// One subtask, with counters since its start.
 #[derive(Clone, PartialEq, ::prost::Message)]
@@ -322,7 +324,10 @@ pub struct GroupWatermarks {
     pub attempt: u64,
     /// By the group's name. i64::MIN while a source awaits its first row; i64::MAX if no source holds the group back.
     #[prost(btree_map = "string, int64", tag = "4")]
-    pub groups: ::prost::alloc::collections::BTreeMap<::prost::alloc::string::String, i64>,
+    pub groups: ::prost::alloc::collections::BTreeMap<
+        ::prost::alloc::string::String,
+        i64,
+    >,
 }
 /// The split that keeps the watermark of a source subtask where it is.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
@@ -641,7 +646,9 @@ pub struct Ack {
     #[prost(message, optional, tag = "6")]
     pub part: ::core::option::Option<super::super::snapshot::v1::ObjectRef>,
     #[prost(message, repeated, tag = "7")]
-    pub committables: ::prost::alloc::vec::Vec<super::super::snapshot::v1::SinkCommittables>,
+    pub committables: ::prost::alloc::vec::Vec<
+        super::super::snapshot::v1::SinkCommittables,
+    >,
     #[prost(uint32, tag = "8")]
     pub sync_us: u32,
     #[prost(uint32, tag = "9")]
@@ -804,8 +811,10 @@ pub struct Deploy {
     #[prost(string, tag = "4")]
     pub sql: ::prost::alloc::string::String,
     #[prost(btree_map = "string, string", tag = "5")]
-    pub config:
-        ::prost::alloc::collections::BTreeMap<::prost::alloc::string::String, ::prost::alloc::string::String>,
+    pub config: ::prost::alloc::collections::BTreeMap<
+        ::prost::alloc::string::String,
+        ::prost::alloc::string::String,
+    >,
     #[prost(string, tag = "6")]
     pub plan_fingerprint: ::prost::alloc::string::String,
     /// Data addresses of the worker of every slot, in slot order. The plan says which slot runs a subtask.
@@ -836,7 +845,9 @@ pub struct Deploy {
     pub attempt_number: u32,
     /// The directories that the job has written so far. From feature level 5 on.
     #[prost(message, repeated, tag = "110")]
-    pub output_directories: ::prost::alloc::vec::Vec<super::super::snapshot::v1::OutputDirectory>,
+    pub output_directories: ::prost::alloc::vec::Vec<
+        super::super::snapshot::v1::OutputDirectory,
+    >,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct SlotLocation {
@@ -864,8 +875,10 @@ pub struct CachePlan {
     #[prost(string, tag = "1")]
     pub sql: ::prost::alloc::string::String,
     #[prost(btree_map = "string, string", tag = "2")]
-    pub config:
-        ::prost::alloc::collections::BTreeMap<::prost::alloc::string::String, ::prost::alloc::string::String>,
+    pub config: ::prost::alloc::collections::BTreeMap<
+        ::prost::alloc::string::String,
+        ::prost::alloc::string::String,
+    >,
 }
 /// Keep copies of a complete checkpoint's objects on the local disk, in place of the job's earlier ones. From feature level 3 on.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
@@ -998,8 +1011,10 @@ pub struct Commit {
     #[prost(string, tag = "5")]
     pub sql: ::prost::alloc::string::String,
     #[prost(btree_map = "string, string", tag = "6")]
-    pub config:
-        ::prost::alloc::collections::BTreeMap<::prost::alloc::string::String, ::prost::alloc::string::String>,
+    pub config: ::prost::alloc::collections::BTreeMap<
+        ::prost::alloc::string::String,
+        ::prost::alloc::string::String,
+    >,
     #[prost(string, tag = "7")]
     pub plan_fingerprint: ::prost::alloc::string::String,
     #[prost(message, repeated, tag = "8")]
@@ -1022,7 +1037,9 @@ pub struct Commit {
     pub last_checkpoint: ::core::option::Option<Restore>,
     /// As in Deploy.
     #[prost(message, repeated, tag = "110")]
-    pub output_directories: ::prost::alloc::vec::Vec<super::super::snapshot::v1::OutputDirectory>,
+    pub output_directories: ::prost::alloc::vec::Vec<
+        super::super::snapshot::v1::OutputDirectory,
+    >,
     /// No attempt follows, so the job's markers are removed from its directories. From feature level 5 on.
     #[prost(bool, tag = "111")]
     pub removes_markers: bool,
@@ -1036,8 +1053,10 @@ pub struct Commit {
     #[prost(string, tag = "70")]
     pub replaced_sql: ::prost::alloc::string::String,
     #[prost(btree_map = "string, string", tag = "71")]
-    pub replaced_config:
-        ::prost::alloc::collections::BTreeMap<::prost::alloc::string::String, ::prost::alloc::string::String>,
+    pub replaced_config: ::prost::alloc::collections::BTreeMap<
+        ::prost::alloc::string::String,
+        ::prost::alloc::string::String,
+    >,
     /// From feature level 5 on.
     #[prost(message, optional, tag = "82")]
     pub scope: ::core::option::Option<CommitScope>,
@@ -1259,10 +1278,10 @@ pub mod control_client {
         dead_code,
         missing_docs,
         clippy::wildcard_imports,
-        clippy::let_unit_value
+        clippy::let_unit_value,
     )]
-    use tonic::codegen::http::Uri;
     use tonic::codegen::*;
+    use tonic::codegen::http::Uri;
     #[derive(Debug, Clone)]
     pub struct ControlClient<T> {
         inner: tonic::client::Grpc<T>,
@@ -1293,18 +1312,22 @@ pub mod control_client {
             let inner = tonic::client::Grpc::with_origin(inner, origin);
             Self { inner }
         }
-        pub fn with_interceptor<F>(inner: T, interceptor: F) -> ControlClient<InterceptedService<T, F>>
+        pub fn with_interceptor<F>(
+            inner: T,
+            interceptor: F,
+        ) -> ControlClient<InterceptedService<T, F>>
         where
             F: tonic::service::Interceptor,
             T::ResponseBody: Default,
             T: tonic::codegen::Service<
-                    http::Request<tonic::body::Body>,
-                    Response = http::Response<
-                        <T as tonic::client::GrpcService<tonic::body::Body>>::ResponseBody,
-                    >,
+                http::Request<tonic::body::Body>,
+                Response = http::Response<
+                    <T as tonic::client::GrpcService<tonic::body::Body>>::ResponseBody,
                 >,
-            <T as tonic::codegen::Service<http::Request<tonic::body::Body>>>::Error:
-                Into<StdError> + std::marker::Send + std::marker::Sync,
+            >,
+            <T as tonic::codegen::Service<
+                http::Request<tonic::body::Body>,
+            >>::Error: Into<StdError> + std::marker::Send + std::marker::Sync,
         {
             ControlClient::new(InterceptedService::new(inner, interceptor))
         }
@@ -1350,9 +1373,15 @@ pub mod control_client {
             self.inner
                 .ready()
                 .await
-                .map_err(|e| tonic::Status::unknown(format!("Service was not ready: {}", e.into())))?;
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
             let codec = tonic_prost::ProstCodec::default();
-            let path = http::uri::PathAndQuery::from_static("/holdfast.control.v1.Control/Attach");
+            let path = http::uri::PathAndQuery::from_static(
+                "/holdfast.control.v1.Control/Attach",
+            );
             let mut req = request.into_streaming_request();
             req.extensions_mut()
                 .insert(GrpcMethod::new("holdfast.control.v1.Control", "Attach"));
@@ -1367,7 +1396,7 @@ pub mod control_server {
         dead_code,
         missing_docs,
         clippy::wildcard_imports,
-        clippy::let_unit_value
+        clippy::let_unit_value,
     )]
     use tonic::codegen::*;
     /// Generated trait containing gRPC methods that should be implemented for use with ControlServer.
@@ -1376,7 +1405,8 @@ pub mod control_server {
         /// Server streaming response type for the Attach method.
         type AttachStream: tonic::codegen::tokio_stream::Stream<
                 Item = std::result::Result<super::CoordinatorMessage, tonic::Status>,
-            > + std::marker::Send
+            >
+            + std::marker::Send
             + 'static;
         /// A worker attaches to the leader. The first message is Register; the first answer is Welcome or NotLeader.
         async fn attach(
@@ -1405,7 +1435,10 @@ pub mod control_server {
                 max_encoding_message_size: None,
             }
         }
-        pub fn with_interceptor<F>(inner: T, interceptor: F) -> InterceptedService<Self, F>
+        pub fn with_interceptor<F>(
+            inner: T,
+            interceptor: F,
+        ) -> InterceptedService<Self, F>
         where
             F: tonic::service::Interceptor,
         {
@@ -1449,7 +1482,10 @@ pub mod control_server {
         type Response = http::Response<tonic::body::Body>;
         type Error = std::convert::Infallible;
         type Future = BoxFuture<Self::Response, Self::Error>;
-        fn poll_ready(&mut self, _cx: &mut Context<'_>) -> Poll<std::result::Result<(), Self::Error>> {
+        fn poll_ready(
+            &mut self,
+            _cx: &mut Context<'_>,
+        ) -> Poll<std::result::Result<(), Self::Error>> {
             Poll::Ready(Ok(()))
         }
         fn call(&mut self, req: http::Request<B>) -> Self::Future {
@@ -1457,16 +1493,26 @@ pub mod control_server {
                 "/holdfast.control.v1.Control/Attach" => {
                     #[allow(non_camel_case_types)]
                     struct AttachSvc<T: Control>(pub Arc<T>);
-                    impl<T: Control> tonic::server::StreamingService<super::WorkerMessage> for AttachSvc<T> {
+                    impl<
+                        T: Control,
+                    > tonic::server::StreamingService<super::WorkerMessage>
+                    for AttachSvc<T> {
                         type Response = super::CoordinatorMessage;
                         type ResponseStream = T::AttachStream;
-                        type Future = BoxFuture<tonic::Response<Self::ResponseStream>, tonic::Status>;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::ResponseStream>,
+                            tonic::Status,
+                        >;
                         fn call(
                             &mut self,
-                            request: tonic::Request<tonic::Streaming<super::WorkerMessage>>,
+                            request: tonic::Request<
+                                tonic::Streaming<super::WorkerMessage>,
+                            >,
                         ) -> Self::Future {
                             let inner = Arc::clone(&self.0);
-                            let fut = async move { <T as Control>::attach(&inner, request).await };
+                            let fut = async move {
+                                <T as Control>::attach(&inner, request).await
+                            };
                             Box::pin(fut)
                         }
                     }
@@ -1492,16 +1538,25 @@ pub mod control_server {
                     };
                     Box::pin(fut)
                 }
-                _ => Box::pin(async move {
-                    let mut response = http::Response::new(tonic::body::Body::default());
-                    let headers = response.headers_mut();
-                    headers.insert(
-                        tonic::Status::GRPC_STATUS,
-                        (tonic::Code::Unimplemented as i32).into(),
-                    );
-                    headers.insert(http::header::CONTENT_TYPE, tonic::metadata::GRPC_CONTENT_TYPE);
-                    Ok(response)
-                }),
+                _ => {
+                    Box::pin(async move {
+                        let mut response = http::Response::new(
+                            tonic::body::Body::default(),
+                        );
+                        let headers = response.headers_mut();
+                        headers
+                            .insert(
+                                tonic::Status::GRPC_STATUS,
+                                (tonic::Code::Unimplemented as i32).into(),
+                            );
+                        headers
+                            .insert(
+                                http::header::CONTENT_TYPE,
+                                tonic::metadata::GRPC_CONTENT_TYPE,
+                            );
+                        Ok(response)
+                    })
+                }
             }
         }
     }
@@ -1530,10 +1585,10 @@ pub mod results_client {
         dead_code,
         missing_docs,
         clippy::wildcard_imports,
-        clippy::let_unit_value
+        clippy::let_unit_value,
     )]
-    use tonic::codegen::http::Uri;
     use tonic::codegen::*;
+    use tonic::codegen::http::Uri;
     /// Rows of queries on their way to clients. They have a connection of their own, so that no heartbeat waits behind them.
     #[derive(Debug, Clone)]
     pub struct ResultsClient<T> {
@@ -1565,18 +1620,22 @@ pub mod results_client {
             let inner = tonic::client::Grpc::with_origin(inner, origin);
             Self { inner }
         }
-        pub fn with_interceptor<F>(inner: T, interceptor: F) -> ResultsClient<InterceptedService<T, F>>
+        pub fn with_interceptor<F>(
+            inner: T,
+            interceptor: F,
+        ) -> ResultsClient<InterceptedService<T, F>>
         where
             F: tonic::service::Interceptor,
             T::ResponseBody: Default,
             T: tonic::codegen::Service<
-                    http::Request<tonic::body::Body>,
-                    Response = http::Response<
-                        <T as tonic::client::GrpcService<tonic::body::Body>>::ResponseBody,
-                    >,
+                http::Request<tonic::body::Body>,
+                Response = http::Response<
+                    <T as tonic::client::GrpcService<tonic::body::Body>>::ResponseBody,
                 >,
-            <T as tonic::codegen::Service<http::Request<tonic::body::Body>>>::Error:
-                Into<StdError> + std::marker::Send + std::marker::Sync,
+            >,
+            <T as tonic::codegen::Service<
+                http::Request<tonic::body::Body>,
+            >>::Error: Into<StdError> + std::marker::Send + std::marker::Sync,
         {
             ResultsClient::new(InterceptedService::new(inner, interceptor))
         }
@@ -1619,9 +1678,15 @@ pub mod results_client {
             self.inner
                 .ready()
                 .await
-                .map_err(|e| tonic::Status::unknown(format!("Service was not ready: {}", e.into())))?;
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
             let codec = tonic_prost::ProstCodec::default();
-            let path = http::uri::PathAndQuery::from_static("/holdfast.control.v1.Results/Offer");
+            let path = http::uri::PathAndQuery::from_static(
+                "/holdfast.control.v1.Results/Offer",
+            );
             let mut req = request.into_request();
             req.extensions_mut()
                 .insert(GrpcMethod::new("holdfast.control.v1.Results", "Offer"));
@@ -1636,7 +1701,7 @@ pub mod results_server {
         dead_code,
         missing_docs,
         clippy::wildcard_imports,
-        clippy::let_unit_value
+        clippy::let_unit_value,
     )]
     use tonic::codegen::*;
     /// Generated trait containing gRPC methods that should be implemented for use with ResultsServer.
@@ -1670,7 +1735,10 @@ pub mod results_server {
                 max_encoding_message_size: None,
             }
         }
-        pub fn with_interceptor<F>(inner: T, interceptor: F) -> InterceptedService<Self, F>
+        pub fn with_interceptor<F>(
+            inner: T,
+            interceptor: F,
+        ) -> InterceptedService<Self, F>
         where
             F: tonic::service::Interceptor,
         {
@@ -1714,7 +1782,10 @@ pub mod results_server {
         type Response = http::Response<tonic::body::Body>;
         type Error = std::convert::Infallible;
         type Future = BoxFuture<Self::Response, Self::Error>;
-        fn poll_ready(&mut self, _cx: &mut Context<'_>) -> Poll<std::result::Result<(), Self::Error>> {
+        fn poll_ready(
+            &mut self,
+            _cx: &mut Context<'_>,
+        ) -> Poll<std::result::Result<(), Self::Error>> {
             Poll::Ready(Ok(()))
         }
         fn call(&mut self, req: http::Request<B>) -> Self::Future {
@@ -1722,12 +1793,21 @@ pub mod results_server {
                 "/holdfast.control.v1.Results/Offer" => {
                     #[allow(non_camel_case_types)]
                     struct OfferSvc<T: Results>(pub Arc<T>);
-                    impl<T: Results> tonic::server::UnaryService<super::OfferedRows> for OfferSvc<T> {
+                    impl<T: Results> tonic::server::UnaryService<super::OfferedRows>
+                    for OfferSvc<T> {
                         type Response = super::ConfirmedRows;
-                        type Future = BoxFuture<tonic::Response<Self::Response>, tonic::Status>;
-                        fn call(&mut self, request: tonic::Request<super::OfferedRows>) -> Self::Future {
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
+                        fn call(
+                            &mut self,
+                            request: tonic::Request<super::OfferedRows>,
+                        ) -> Self::Future {
                             let inner = Arc::clone(&self.0);
-                            let fut = async move { <T as Results>::offer(&inner, request).await };
+                            let fut = async move {
+                                <T as Results>::offer(&inner, request).await
+                            };
                             Box::pin(fut)
                         }
                     }
@@ -1753,16 +1833,25 @@ pub mod results_server {
                     };
                     Box::pin(fut)
                 }
-                _ => Box::pin(async move {
-                    let mut response = http::Response::new(tonic::body::Body::default());
-                    let headers = response.headers_mut();
-                    headers.insert(
-                        tonic::Status::GRPC_STATUS,
-                        (tonic::Code::Unimplemented as i32).into(),
-                    );
-                    headers.insert(http::header::CONTENT_TYPE, tonic::metadata::GRPC_CONTENT_TYPE);
-                    Ok(response)
-                }),
+                _ => {
+                    Box::pin(async move {
+                        let mut response = http::Response::new(
+                            tonic::body::Body::default(),
+                        );
+                        let headers = response.headers_mut();
+                        headers
+                            .insert(
+                                tonic::Status::GRPC_STATUS,
+                                (tonic::Code::Unimplemented as i32).into(),
+                            );
+                        headers
+                            .insert(
+                                http::header::CONTENT_TYPE,
+                                tonic::metadata::GRPC_CONTENT_TYPE,
+                            );
+                        Ok(response)
+                    })
+                }
             }
         }
     }

@@ -287,8 +287,10 @@ pub struct Savepoint {
     #[prost(string, tag = "3")]
     pub script: ::prost::alloc::string::String,
     #[prost(btree_map = "string, string", tag = "4")]
-    pub settings:
-        ::prost::alloc::collections::BTreeMap<::prost::alloc::string::String, ::prost::alloc::string::String>,
+    pub settings: ::prost::alloc::collections::BTreeMap<
+        ::prost::alloc::string::String,
+        ::prost::alloc::string::String,
+    >,
     /// The job was not stopped with it. Absent in release 0.3.0.
     #[prost(bool, tag = "5")]
     pub job_continues: bool,
