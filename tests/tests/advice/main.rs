@@ -12,7 +12,7 @@ use clause::Clause;
 use run::Table;
 
 /// Advice that a file cannot provoke, with the test that follows it.
-const TESTED_ELSEWHERE: [(&str, &str); 4] = [
+const TESTED_ELSEWHERE: [(&str, &str); 5] = [
     (
         "does not support the VARIANT",
         "a_variant_takes_any_value_and_is_written_as_json",
@@ -24,6 +24,10 @@ const TESTED_ELSEWHERE: [(&str, &str); 4] = [
     (
         "bytes, but the message has",
         "the_advice_for_a_raw_number_reads_its_text",
+    ),
+    (
+        "a sink whose user may only read",
+        "a_sink_that_may_not_register_looks_its_schema_up",
     ),
     // Says that two options conflict, and advises nothing.
     ("contradicts 'json.ignore-parse-errors'", ""),
