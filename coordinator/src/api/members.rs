@@ -90,6 +90,12 @@ pub(crate) async fn transfer(
 ) -> Result<Response, ApiError> {
     let to = query.get("to").map(|text| node_id(text)).transpose()?;
     let leader = api.deps.handle.transfer_leader(to).await?;
+    // A target that has written nothing since its restart leaves the election to the others.
+    if let Some(to) = to.filter(|to| *to != leader) {
+        return Err(ApiError::unavailable(format!(
+            "coordinator {leader} has won the election instead of coordinator {to}; try again"
+        )));
+    }
     tracing::info!(%leader, "leadership transferred");
     Ok(Json(json!({ "leader": leader.0 })).into_response())
 }

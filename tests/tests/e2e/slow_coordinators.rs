@@ -48,10 +48,17 @@ fn restart_with(
     cluster.start_as("/bin/sh".as_ref(), &command_line)
 }
 
-fn wait_for_line(process: &Process, text: &str) -> Result<()> {
+/// Makes a coordinator the leader until it hands over for this reason. On a busy machine it can also lose an election.
+fn lead_until_handover(cluster: &Cluster, process: &Process, reason: &str) -> Result<()> {
     let log = process.log.as_ref().context("no log file")?;
-    wait::until_true(format!("'{text}' in the log"), LATER, || {
-        Ok(std::fs::read_to_string(log)?.contains(text))
+    let id = process.number()?;
+    wait::until_true(format!("'{reason}' in the log"), LATER, || {
+        let is_leader = cluster.leader()?.number()? == id;
+        let has_handed_over = std::fs::read_to_string(log)?.contains(reason);
+        if !is_leader && !has_handed_over {
+            cluster.cli(&["members", "transfer", &id.to_string()])?;
+        }
+        Ok(!is_leader && has_handed_over)
     })
 }
 
@@ -90,11 +97,7 @@ fn a_slow_disk_and_a_wrong_clock_are_reported_and_leadership_leaves_the_disk() {
             "the others' clocks are {offset} s ahead"
         );
 
-        wait::until_true("the transfer to the slow disk", LATER, || {
-            Ok(cluster.cli(&["members", "transfer", &id.to_string()])?.code == Some(0))
-        })?;
-        wait::until_true("another leader", LATER, || Ok(cluster.leader()?.number()? != id))?;
-        wait_for_line(&faulty, "the leader's disk is slow to sync")
+        lead_until_handover(cluster, &faulty, "the leader's disk is slow to sync")
     });
 }
 
@@ -113,15 +116,37 @@ fn leadership_leaves_a_coordinator_without_snapshot_storage() {
             command_line.args.push(setting);
             cluster.kill_9(&faulty)?;
             cluster.start_by_hand(&command_line)?;
-            wait::until_true("the transfer to the faulty coordinator", LATER, || {
-                Ok(cluster.cli(&["members", "transfer", &id.to_string()])?.code == Some(0))
-            })?;
-            wait_for_line(&faulty, "the leader cannot write to snapshot storage")?;
+            lead_until_handover(cluster, &faulty, "the leader cannot write to snapshot storage")?;
             wait::until_true("another leader that names the fault", LATER, || {
                 let problems = cluster.rest().get("/problems", SOON)?.to_string();
                 let fault = format!("coordinator {id} has failed to write to snapshot storage");
                 Ok(cluster.leader()?.number()? != id && problems.contains(&fault))
             })
+        },
+    );
+}
+
+#[test]
+fn a_transfer_to_a_restarted_coordinator_succeeds_only_if_it_leads() {
+    with_cluster(
+        "transfer-restarted",
+        Options::sized(3, 0).no_restart(),
+        |cluster| {
+            let target = cluster.followers()?.remove(0);
+            let id = target.number()?;
+            let command_line = cluster.command_line(&target)?;
+            cluster.kill_9(&target)?;
+            cluster.start_by_hand(&command_line)?;
+            let transfer = ["members", "transfer", &id.to_string(), "--output", "json"];
+            let reply = wait::until("a successful transfer", LATER, || {
+                Ok(Some(cluster.cli(&transfer)?).filter(|reply| reply.code == Some(0)))
+            })?;
+            let reply: serde_json::Value = serde_json::from_str(&reply.stdout)?;
+            ensure!(
+                reply["leader"] == id,
+                "coordinator {id} is not the leader: {reply}"
+            );
+            Ok(())
         },
     );
 }
