@@ -152,7 +152,10 @@ export class JobView {
     const index = this.graph.chosen?.vertex === vertex.id ? this.graph.chosen.index : -1;
     const name = vertex.chain?.[index]?.name;
     const rows = name ? vertex.subtasks.map(task => ({...task, ...task.chain[index], isOperator: true})) : vertex.subtasks;
-    return card(`Subtasks of vertex ${number}`, name ? `only ${name}` : vertex.name, this.subtasks.render(rows));
+    // Without this remark, fewer rows in than the input has rows out look like a loss.
+    const aggregates = index <= 0 && ['WindowAggregate', 'GroupAggregate'].includes(vertex.chain?.[0]?.name);
+    const remark = aggregates ? ' · rows in can be partial aggregates, each of many rows' : '';
+    return card(`Subtasks of vertex ${number}`, (name ? `only ${name}` : vertex.name) + remark, this.subtasks.render(rows));
   }
 }
 

@@ -153,7 +153,23 @@ fn details(job: &JobDetails) -> String {
         }
     }
     text.push_str(&table.render(colours()));
-    text + &state_sizes(job)
+    text + &partial_aggregates_note(job) + &state_sizes(job)
+}
+
+/// Explains why an aggregation has fewer rows in than its input has rows out, which otherwise looks like a loss.
+fn partial_aggregates_note(job: &JobDetails) -> String {
+    let metrics = |id: &str| job.vertices.iter().find(|vertex| vertex.id == id).map(|vertex| &vertex.metrics);
+    let has_fewer_rows = job.plan.nodes.iter().any(|node| {
+        let first = node.operators.first().map(String::as_str);
+        let inputs = node.inputs.iter().filter_map(|input| metrics(&input.id));
+        let sent: u64 = inputs.map(|input| input.write_records).sum();
+        matches!(first, Some("WindowAggregate" | "GroupAggregate"))
+            && metrics(&node.id).is_some_and(|own| own.read_records < sent)
+    });
+    match has_fewer_rows {
+        true => "an aggregation's ROWS IN can be partial aggregates, each of which stands for many ROWS OUT of its input\n".to_owned(),
+        false => String::new(),
+    }
 }
 
 /// A table of the operators with state; nothing if there are none.
