@@ -24,7 +24,7 @@ mod shell;
 mod zookeeper;
 
 use args::{Cli, CliCommand, ConfigCommand};
-use clap::Parser;
+use clap::FromArgMatches;
 use commands::{jobs, lifecycle, up};
 use error::CliError;
 use holdfast_common::config::Configuration;
@@ -38,7 +38,8 @@ use std::process::ExitCode;
 #[must_use]
 pub fn main() -> ExitCode {
     holdfast_worker::state::admit_backends();
-    let cli = Cli::parse();
+    let matches = args::definition().get_matches();
+    let cli = Cli::from_arg_matches(&matches).unwrap_or_else(|error| error.exit());
     let outcome = match &cli.command {
         CliCommand::Coordinator(args) => server::coordinator(args),
         CliCommand::Worker(args) => server::worker(args),

@@ -158,7 +158,12 @@ fn details(job: &JobDetails) -> String {
 
 /// Explains why an aggregation has fewer rows in than its input has rows out, which otherwise looks like a loss.
 fn partial_aggregates_note(job: &JobDetails) -> String {
-    let metrics = |id: &str| job.vertices.iter().find(|vertex| vertex.id == id).map(|vertex| &vertex.metrics);
+    let metrics = |id: &str| {
+        job.vertices
+            .iter()
+            .find(|vertex| vertex.id == id)
+            .map(|vertex| &vertex.metrics)
+    };
     let has_fewer_rows = job.plan.nodes.iter().any(|node| {
         let first = node.operators.first().map(String::as_str);
         let inputs = node.inputs.iter().filter_map(|input| metrics(&input.id));

@@ -1,9 +1,8 @@
 //! `completions` and `man`, both generated from the definition of the command line.
 
-use crate::args::Cli;
+use crate::args::definition;
 use crate::error::CliError;
 use crate::output::console::print;
-use clap::CommandFactory;
 use holdfast_local::IoContext;
 use holdfast_local::exit::Exit;
 use std::path::Path;
@@ -12,7 +11,7 @@ use std::path::Path;
 pub fn completions(shell: clap_complete::Shell) -> Exit {
     // The generator panics at a closed pipe, so it does not get standard output.
     let mut script = Vec::new();
-    clap_complete::generate(shell, &mut Cli::command(), "holdfast", &mut script);
+    clap_complete::generate(shell, &mut definition(), "holdfast", &mut script);
     print(&String::from_utf8_lossy(&script));
     Exit::Ok
 }
@@ -20,7 +19,7 @@ pub fn completions(shell: clap_complete::Shell) -> Exit {
 /// `man`.
 pub fn man(dir: &Path) -> Result<Exit, CliError> {
     std::fs::create_dir_all(dir)
-        .and_then(|()| clap_mangen::generate_to(Cli::command(), dir))
+        .and_then(|()| clap_mangen::generate_to(definition(), dir))
         .io_context(|| format!("failed to write man pages into {}", dir.display()))?;
     Ok(Exit::Ok)
 }
@@ -34,7 +33,7 @@ mod tests {
     fn every_visible_command_has_a_man_page_with_its_flags() {
         let dir = tempfile::tempdir().unwrap();
         man(dir.path()).unwrap();
-        for command in Cli::command().get_subcommands() {
+        for command in definition().get_subcommands() {
             let page = dir.path().join(format!("holdfast-{}.1", command.get_name()));
             assert_eq!(page.exists(), !command.is_hide_set(), "{}", page.display());
         }
