@@ -1,5 +1,5 @@
 # shellcheck shell=bash disable=SC2154
-# The manual builds, lists every page, and has no broken link.
+# The manual and the book for contributors build, list every page, and have no broken link.
 
 export PATH="$tools/manual/bin:$PATH"
 
@@ -8,7 +8,7 @@ prepare() {
 }
 
 slice() {
-    step "the manual and its links" docs/build "$results"
+    step "both books and their links" docs/build "$results"
 }
 
 soak() {

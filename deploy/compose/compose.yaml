@@ -1,4 +1,4 @@
-# Three coordinators and two workers on one machine, for trials; see docs/guides/compose.md.
+# Three coordinators and two workers on one machine, for trials; see docs/guides/install.md.
 # There are no TLS and no tokens, so REST is published on the loopback interface only.
 name: holdfast
 

@@ -1,4 +1,4 @@
-# See docs/guides/helm.md. NAME is the release's name, with "-holdfast" appended unless it contains "holdfast".
+# See docs/guides/kubernetes.md. NAME is the release's name, with "-holdfast" appended unless it contains "holdfast".
 
 image:
   repository: holdfast
