@@ -18,13 +18,14 @@ use holdfast_dataflow::connector::ConnectorRegistry;
 use holdfast_plan_cache::PlanCache;
 use holdfast_proto::control::Register;
 use holdfast_runner::{RunnerConfig, RunnerHost, missing_runtimes};
+use holdfast_runtime::locked_directory::LockedDirectory;
 use holdfast_storage::{SnapshotStore, StorageError};
 use holdfast_worker::engine::{EngineConfig, EngineError, TaskEngine};
 use holdfast_worker::memory::ResidentMemory;
 use holdfast_worker::state::HAS_ROCKSDB;
 use holdfast_worker::state::spill::scratch;
 use std::net::{IpAddr, SocketAddr};
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 /// This build.
@@ -122,14 +123,10 @@ async fn run_until(
         );
     }
     let slots = config.get(&options::TM_SLOTS)?;
-    let tmp_dir = config.get_optional(&options::TM_TMP_DIR)?.map_or_else(
-        || std::env::temp_dir().join(format!("holdfast-{resource_id}")),
-        PathBuf::from,
-    );
-    std::fs::create_dir_all(&tmp_dir).map_err(|error| WorkerError::TmpDir {
-        path: tmp_dir.clone(),
-        reason: error.to_string(),
-    })?;
+    let tmp_root = config.get_optional(&options::TM_TMP_DIR)?;
+    let tmp_root = tmp_root.map_or_else(std::env::temp_dir, PathBuf::from);
+    let own_tmp_dir = own_tmp_dir(&tmp_root)?;
+    let tmp_dir = own_tmp_dir.as_ref().map_or(tmp_root, |own| own.path().to_owned());
     if HAS_ROCKSDB {
         scratch::sweep(&scratch::root(config)?);
     }
@@ -230,6 +227,21 @@ async fn run_until(
     outcome
 }
 
+/// Removes the temporary files of dead workers below `root`, and creates a directory that ends with this worker. `None` if
+/// `root` is full or read-only: most jobs write no temporary file, so the worker starts nevertheless.
+fn own_tmp_dir(root: &Path) -> Result<Option<LockedDirectory>, WorkerError> {
+    const PREFIX: &str = "holdfast-tmp-";
+    std::fs::create_dir_all(root).map_err(|error| WorkerError::TmpDir {
+        path: root.to_owned(),
+        reason: error.to_string(),
+    })?;
+    scratch::sweep_prefix(root, PREFIX);
+    let created = LockedDirectory::create(root, PREFIX).inspect_err(|error| {
+        tracing::warn!(path = %root.display(), %error, "cannot write to the directory for temporary files (io.tmp.dirs)");
+    });
+    Ok(created.ok())
+}
+
 /// Where the data port is bound, and where peers reach it.
 #[derive(Debug)]
 struct DataAddresses {
@@ -274,6 +286,21 @@ fn resolve(key: &'static str, host: &str) -> Result<IpAddr, WorkerError> {
 mod tests {
     #![allow(clippy::unwrap_used)]
     use super::*;
+
+    #[test]
+    fn temporary_files_end_with_their_worker_or_at_the_next_start() {
+        let root = tempfile::tempdir().unwrap();
+        let running = own_tmp_dir(root.path()).unwrap().unwrap();
+        let of_killed = root.path().join("holdfast-tmp-1-0");
+        std::fs::create_dir(&of_killed).unwrap();
+        for dir in [running.path(), of_killed.as_path()] {
+            std::fs::write(dir.join(".part-0"), "pending upload").unwrap();
+        }
+        let next = own_tmp_dir(root.path()).unwrap();
+        assert!(running.path().join(".part-0").exists() && !of_killed.join(".part-0").exists());
+        drop((running, next));
+        assert_eq!(std::fs::read_dir(root.path()).unwrap().count(), 0);
+    }
 
     fn addresses(pairs: &[(&str, &str)]) -> Result<DataAddresses, WorkerError> {
         DataAddresses::read(&Configuration::from_pairs(pairs.iter().copied()).unwrap())

@@ -28,7 +28,12 @@ pub fn create(root: &Path) -> io::Result<LockedDirectory> {
 
 /// Removes those below `root` that have no owner, large ones in the background.
 pub fn sweep(root: &Path) {
-    for abandoned in LockedDirectory::abandoned(root, PREFIX) {
+    sweep_prefix(root, PREFIX);
+}
+
+/// As [`sweep`], for any kind of [`LockedDirectory`].
+pub fn sweep_prefix(root: &Path, prefix: &'static str) {
+    for abandoned in LockedDirectory::abandoned(root, prefix) {
         let files = std::fs::read_dir(abandoned.path())
             .into_iter()
             .flatten()
