@@ -402,6 +402,7 @@ impl TaskEngine {
             cells.clone_from(&a.cells);
         });
         inner.manager.forget(job, attempt);
+        let has_finished = !cells.is_empty() && cells.iter().all(|c| c.status() == TaskStatus::Finished);
         cells.iter().for_each(|c| c.cancel());
         let all_gone = async {
             loop {
@@ -425,6 +426,10 @@ impl TaskEngine {
             return inner.record("stuck", job, attempt);
         }
         inner.record("stopped", job, attempt);
+        // Another attempt rarely follows, and each retained RocksDB table takes a share of the memory of running jobs.
+        if has_finished {
+            inner.retained.discard_before(job, AttemptId(attempt.0 + 1));
+        }
         inner.discard_state_later(job, attempt);
         inner.attempts.lock().remove(&(job, attempt));
         for cell in cells.iter().filter(|c| c.status() == TaskStatus::Canceled) {

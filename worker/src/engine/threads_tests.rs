@@ -211,7 +211,19 @@ fn two_workers_run_a_job_to_its_end() {
         for engine in &cluster.engines {
             engine.cancel(JOB, AttemptId(1)).await;
             assert!(engine.report().is_empty());
+            assert!(!engine.inner.retained.discard_all(), "finished state is retained");
         }
+    });
+}
+
+#[test]
+fn the_state_of_an_unfinished_attempt_is_retained() {
+    run(async {
+        let mut cluster = cluster(GeneratedJob::new(INPUT, 50), 1).await;
+        cluster.deploy(1, None).await.unwrap();
+        cluster.checkpoint(1, 1, &mut 0).await;
+        cluster.engines[0].cancel(JOB, AttemptId(1)).await;
+        assert!(cluster.engines[0].inner.retained.discard_all());
     });
 }
 
