@@ -36,6 +36,9 @@ const DEFAULT_PART_OF_LIMIT: u64 = 4;
 const BUFFER_BYTES: (usize, usize) = (64 << 10, 64 << 20);
 /// Compaction starts at so many files. A lookup asks the filter of each, which costs less than merging them earlier.
 const FILES_BEFORE_COMPACTION: i32 = 12;
+/// Each flush and compaction appends to RocksDB's `MANIFEST`, which by default is rewritten only at 1 GB. The list of a
+/// terabyte's files still fits.
+const MANIFEST_BYTES_MAX: usize = 4 << 20;
 /// Keys that are read together. Their blocks stay in memory meanwhile.
 const KEYS_AT_ONCE: usize = 128;
 /// One read in so many fills the cache. That keeps filters and indexes there; values are cached by the spill store's owner, and
@@ -136,6 +139,7 @@ impl RocksResources {
         options.set_max_background_jobs(self.budget.threads);
         options.set_max_file_opening_threads(1);
         options.set_manifest_preallocation_size(0);
+        options.set_max_manifest_file_size(MANIFEST_BYTES_MAX);
         options.set_log_level(LogLevel::Warn);
         options.set_stats_dump_period_sec(0);
         options.set_stats_persist_period_sec(0);

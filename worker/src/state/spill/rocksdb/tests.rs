@@ -98,6 +98,18 @@ fn attempts_share_the_memory_and_leave_no_files() {
 }
 
 #[test]
+fn the_manifest_of_a_database_is_bounded() {
+    let root = tempfile::tempdir().unwrap();
+    let mut spill = spill_stores(root.path()).open().unwrap();
+    spill.write(&[(&b"key"[..], Some(&b"value"[..]))]).unwrap();
+    let paths = |dir: &Path| std::fs::read_dir(dir).unwrap().map(|entry| entry.unwrap().path());
+    let database = paths(root.path()).next().unwrap();
+    let is_options = |path: &PathBuf| path.file_name().unwrap().to_string_lossy().starts_with("OPTIONS");
+    let options = std::fs::read_to_string(paths(&database).find(is_options).unwrap()).unwrap();
+    assert!(options.contains("max_manifest_file_size=4194304"), "{options}");
+}
+
+#[test]
 fn the_default_budget_fits_a_small_worker() {
     let working_mb = |pairs: &[(&str, &str)]| {
         let settings = Configuration::from_pairs(pairs.iter().copied()).unwrap();
