@@ -5,6 +5,7 @@ mod login;
 mod open_files;
 #[cfg(test)]
 mod tests;
+mod threads;
 mod write;
 
 pub use login::HdfsSettings;

@@ -4,6 +4,7 @@
 //! would wait for ever for a NameNode that is frozen, or whose machine is lost. This store watches its client, and replaces it
 //! by one that begins with the active NameNode. Calls that are under way then end by their callers' deadlines.
 
+use super::threads::CallThread;
 use super::write::{self, HdfsUpload};
 use super::{ATTEMPTS_KEY, HdfsTarget, OpenFiles, open_files, runtime};
 use futures::FutureExt;
@@ -29,6 +30,7 @@ const RESPONSE_TIMEOUT: Duration = Duration::from_secs(2);
 pub(crate) struct HdfsStore {
     pub(super) target: HdfsTarget,
     client: Mutex<Client>,
+    thread: CallThread,
     /// Since the last check. An idle process sends nothing.
     is_used: AtomicBool,
 }
@@ -37,6 +39,10 @@ impl HdfsStore {
     pub(super) fn start(target: HdfsTarget) -> Result<Arc<Self>, HdfsError> {
         let client = target.client(&target.name_nodes(), &[])?;
         let store = Arc::new(Self {
+            thread: match target.uses_kerberos() {
+                true => CallThread::Own,
+                false => CallThread::Callers,
+            },
             target,
             client: Mutex::new(client),
             is_used: AtomicBool::new(false),
@@ -69,10 +75,21 @@ impl HdfsStore {
             let client = self.client().clone();
             tokio::select! {
                 biased;
-                _ = client.get_file_info("/") => {}
+                _ = self.ask(client) => {}
                 active = self.find_active() => self.replace_client(&active),
             }
         }
+    }
+
+    /// Succeeds if the client reaches an active NameNode.
+    async fn ask(&self, client: Client) -> Result<()> {
+        let asking = async move {
+            match client.get_file_info("/").await {
+                Ok(_) | Err(HdfsError::FileNotFound(_)) => Ok(()),
+                Err(error) => Err(open_files::failed(error)),
+            }
+        };
+        self.thread.run(asking).await
     }
 
     /// Gives the client its time to answer, then asks each NameNode until one is active.
@@ -89,12 +106,10 @@ impl HdfsStore {
     }
 
     /// Returns the id if this NameNode is active. A standby refuses the call.
-    async fn probe(&self, id: &str) -> Result<String, HdfsError> {
-        let client = self.target.client(&[id], &[(ATTEMPTS_KEY, "0")])?;
-        match client.get_file_info("/").await {
-            Ok(_) | Err(HdfsError::FileNotFound(_)) => Ok(id.to_owned()),
-            Err(error) => Err(error),
-        }
+    async fn probe(&self, id: &str) -> Result<String> {
+        let client = self.target.client(&[id], &[(ATTEMPTS_KEY, "0")]);
+        self.ask(client.map_err(open_files::failed)?).await?;
+        Ok(id.to_owned())
     }
 
     fn replace_client(&self, active: &str) {
@@ -134,19 +149,24 @@ impl fmt::Debug for HdfsStore {
 #[async_trait::async_trait]
 impl OpenFiles for HdfsStore {
     async fn is_being_written(&self, path: &Path) -> Result<bool> {
-        open_files::is_being_written(&self.use_client(), path).await
+        let (client, path) = (self.use_client(), path.clone());
+        let call = async move { open_files::is_being_written(&client, &path).await };
+        self.thread.run(call).await
     }
 }
 
 #[async_trait::async_trait]
 impl ObjectStore for HdfsStore {
     async fn put_opts(&self, path: &Path, payload: PutPayload, options: PutOptions) -> Result<PutResult> {
-        match options.mode {
-            PutMode::Create => write::put(&self.use_client(), path, payload.as_ref(), false).await,
-            PutMode::Overwrite => write::put(&self.use_client(), path, payload.as_ref(), true).await,
+        let overwrites = match options.mode {
+            PutMode::Create => false,
+            PutMode::Overwrite => true,
             // The adapter refuses it.
-            PutMode::Update(_) => self.objects().put_opts(path, payload, options).await,
-        }
+            PutMode::Update(_) => return self.objects().put_opts(path, payload, options).await,
+        };
+        let (client, path) = (self.use_client(), path.clone());
+        let call = async move { write::put(&client, &path, payload.as_ref(), overwrites).await };
+        self.thread.run(call).await
     }
 
     async fn put_multipart_opts(
@@ -154,30 +174,39 @@ impl ObjectStore for HdfsStore {
         path: &Path,
         _: PutMultipartOptions,
     ) -> Result<Box<dyn MultipartUpload>> {
-        Ok(Box::new(HdfsUpload::new(self.use_client(), path.clone())))
+        Ok(Box::new(HdfsUpload::new(self.use_client(), path.clone(), self.thread)))
     }
 
+    /// The bytes come from DataNodes, which ask for no Kerberos ticket.
     async fn get_opts(&self, path: &Path, options: GetOptions) -> Result<GetResult> {
-        open_files::get(self.use_client(), path, options).await
+        let (client, path) = (self.use_client(), path.clone());
+        let call = async move { open_files::get(client, &path, options).await };
+        self.thread.run(call).await
     }
 
     fn delete_stream(&self, paths: BoxStream<'static, Result<Path>>) -> BoxStream<'static, Result<Path>> {
-        self.objects().delete_stream(paths)
+        self.thread.stream(self.objects().delete_stream(paths))
     }
 
     fn list(&self, prefix: Option<&Path>) -> BoxStream<'static, Result<ObjectMeta>> {
-        self.objects().list(prefix)
+        self.thread.stream(self.objects().list(prefix))
     }
 
     async fn list_with_delimiter(&self, prefix: Option<&Path>) -> Result<ListResult> {
-        self.objects().list_with_delimiter(prefix).await
+        let (objects, prefix) = (self.objects(), prefix.cloned());
+        let call = async move { objects.list_with_delimiter(prefix.as_ref()).await };
+        self.thread.run(call).await
     }
 
     async fn copy_opts(&self, from: &Path, to: &Path, options: CopyOptions) -> Result<()> {
-        self.objects().copy_opts(from, to, options).await
+        let (objects, from, to) = (self.objects(), from.clone(), to.clone());
+        let call = async move { objects.copy_opts(&from, &to, options).await };
+        self.thread.run(call).await
     }
 
     async fn rename_opts(&self, from: &Path, to: &Path, options: RenameOptions) -> Result<()> {
-        self.objects().rename_opts(from, to, options).await
+        let (objects, from, to) = (self.objects(), from.clone(), to.clone());
+        let call = async move { objects.rename_opts(&from, &to, options).await };
+        self.thread.run(call).await
     }
 }

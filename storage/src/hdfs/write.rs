@@ -8,9 +8,10 @@
 
 use super::open_files::failed;
 use super::runtime;
+use super::threads::CallThread;
 use bytes::Bytes;
 use futures::stream::FuturesUnordered;
-use futures::{FutureExt, StreamExt};
+use futures::StreamExt;
 use hdfs_native::file::FileWriter;
 use hdfs_native::{Client, HdfsError, WriteOptions};
 use object_store::path::Path;
@@ -226,6 +227,7 @@ enum UploadState {
 struct SharedUpload {
     client: Client,
     target: Path,
+    thread: CallThread,
     /// The parts in the order of their calls, which need not be the order in which their futures run.
     queued: Mutex<VecDeque<PutPayload>>,
     state: tokio::sync::Mutex<UploadState>,
@@ -266,6 +268,28 @@ impl SharedUpload {
         Ok(())
     }
 
+    async fn complete(&self) -> Result<PutResult> {
+        let error = |error| write_error(&self.target, error);
+        self.write_queued().await?;
+        match self.end().await {
+            UploadState::Collecting(bytes) => put(&self.client, &self.target, &bytes, true).await,
+            UploadState::Writing(file, mut writer) => {
+                writer.close().await.map_err(error)?;
+                file.rename(&self.target, true).await.map_err(error)
+            }
+            UploadState::Ended => Err(failed(ENDED)),
+        }
+    }
+
+    async fn abort(&self) -> Result<()> {
+        if let UploadState::Writing(mut file, _) = self.end().await {
+            let path = std::mem::take(&mut file.path);
+            let deleted = self.client.delete(&path, false).await;
+            deleted.map_err(|error| write_error(&self.target, error))?;
+        }
+        Ok(())
+    }
+
     async fn end(&self) -> UploadState {
         std::mem::replace(&mut *self.state.lock().await, UploadState::Ended)
     }
@@ -277,8 +301,9 @@ const ENDED: &str = "the upload has already failed or ended";
 pub(super) struct HdfsUpload(Arc<SharedUpload>);
 
 impl HdfsUpload {
-    pub(super) fn new(client: Client, target: Path) -> Self {
+    pub(super) fn new(client: Client, target: Path, thread: CallThread) -> Self {
         Self(Arc::new(SharedUpload {
+            thread,
             client,
             target,
             queued: Mutex::default(),
@@ -302,29 +327,16 @@ impl MultipartUpload for HdfsUpload {
             .lock()
             .unwrap_or_else(PoisonError::into_inner)
             .push_back(part);
-        async move { upload.write_queued().await }.boxed()
+        self.0.thread.run(async move { upload.write_queued().await })
     }
 
     async fn complete(&mut self) -> Result<PutResult> {
-        let upload = &*self.0;
-        let error = |error| write_error(&upload.target, error);
-        upload.write_queued().await?;
-        match upload.end().await {
-            UploadState::Collecting(bytes) => put(&upload.client, &upload.target, &bytes, true).await,
-            UploadState::Writing(file, mut writer) => {
-                writer.close().await.map_err(error)?;
-                file.rename(&upload.target, true).await.map_err(error)
-            }
-            UploadState::Ended => Err(failed(ENDED)),
-        }
+        let upload = Arc::clone(&self.0);
+        self.0.thread.run(async move { upload.complete().await }).await
     }
 
     async fn abort(&mut self) -> Result<()> {
-        if let UploadState::Writing(mut file, _) = self.0.end().await {
-            let path = std::mem::take(&mut file.path);
-            let deleted = self.0.client.delete(&path, false).await;
-            deleted.map_err(|error| write_error(&self.0.target, error))?;
-        }
-        Ok(())
+        let upload = Arc::clone(&self.0);
+        self.0.thread.run(async move { upload.abort().await }).await
     }
 }
