@@ -199,7 +199,7 @@ pub const REST_DEADLINE: Duration = Duration::from_secs(15);
 pub const REST_MEMBERS_DEADLINE: Duration = Duration::from_secs(60);
 /// Time for a client to send a request's headers, so that idle connections do not pile up.
 pub const REST_HEADER_DEADLINE: Duration = Duration::from_secs(10);
-/// Open REST connections of one coordinator; further ones wait in the kernel's backlog.
+/// Open REST connections of one coordinator; a further one evicts an unauthorized one, or waits in the kernel's backlog.
 pub const REST_CONNECTIONS_MAX: usize = 1024;
 /// Unfinished TLS handshakes at one port; one more ends the oldest.
 pub const HANDSHAKES_MAX: usize = 512;

@@ -11,6 +11,7 @@ mod browsers;
 mod catalogs;
 mod cluster;
 mod config;
+mod connections;
 mod damage;
 mod error;
 mod features;

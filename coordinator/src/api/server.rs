@@ -1,6 +1,7 @@
 //! The HTTP server: routes, connections and their limits.
 
 use super::audit::AuditEntry;
+use super::connections::{ConnectionTrust, RestConnections};
 use super::hosts::AllowedHosts;
 use super::sql_gateway::{self, RestClientAddress, SqlGateway};
 use super::user_code::{self, RestProtection};
@@ -23,7 +24,6 @@ use hyper_util::rt::{TokioIo, TokioTimer};
 use std::convert::Infallible;
 use std::sync::Arc;
 use tokio::net::TcpListener;
-use tokio::sync::Semaphore;
 use tokio::task::JoinSet;
 use tower::Service;
 
@@ -45,7 +45,7 @@ pub async fn serve(listener: TcpListener, deps: ApiDeps) -> std::io::Result<()> 
     let router = router(api.clone());
     let sql_gateway = Arc::new(SqlGateway::new(api.clone(), router.clone()));
     let router = router.merge(sql_gateway::routes(&sql_gateway).method_not_allowed_fallback(wrong_method));
-    let room = Arc::new(Semaphore::new(limits::REST_CONNECTIONS_MAX));
+    let mut open = RestConnections::new(limits::REST_CONNECTIONS_MAX);
     let mut connections = JoinSet::new();
     connections.spawn(results::watch_clients(api.clone()));
     connections.spawn(recorder::record(api.clone()));
@@ -55,22 +55,25 @@ pub async fn serve(listener: TcpListener, deps: ApiDeps) -> std::io::Result<()> 
     connections.spawn(super::summaries::summarize_ended_jobs(api.clone()));
     connections.spawn(sql_gateway.expire_sessions());
     loop {
-        let Ok(permit) = room.clone().acquire_owned().await else {
+        let Some(permit) = open.make_room().await else {
             return Ok(());
         };
         let refused = |error: &std::io::Error| tracing::warn!(%error, "failed to accept a REST connection");
         let stream = listener.next(refused).await;
         let (api, router) = (api.clone(), router.clone());
         let hosts = hosts.clone();
-        connections.spawn(async move {
-            connection(stream, api, router, hosts).await;
+        let trust = ConnectionTrust::default();
+        let serving = connection(stream, api, router, hosts, trust.clone());
+        let task = connections.spawn(async move {
+            serving.await;
             drop(permit);
         });
+        open.add(trust, task);
         while connections.try_join_next().is_some() {}
     }
 }
 
-async fn connection(stream: NetStream, api: Arc<Api>, router: Router, hosts: Arc<AllowedHosts>) {
+async fn connection(stream: NetStream, api: Arc<Api>, router: Router, hosts: Arc<AllowedHosts>, trust: ConnectionTrust) {
     if let Err(error) = stream.set_nodelay() {
         tracing::debug!(%error, "failed to set TCP_NODELAY on a REST connection");
     }
@@ -79,7 +82,7 @@ async fn connection(stream: NetStream, api: Arc<Api>, router: Router, hosts: Arc
         .and_then(|socket| Some(socket.peer_addr().ok()?.ip().to_canonical()));
     let service = hyper::service::service_fn(move |mut request: hyper::Request<Incoming>| {
         let (api, router) = (api.clone(), router.clone());
-        let hosts = hosts.clone();
+        let (hosts, trust) = (hosts.clone(), trust.clone());
         async move {
             let members = || api.members().into_iter().map(|member| member.addr.rest).collect();
             if let Some(refusal) = hosts.refusal(&request, members) {
@@ -91,6 +94,9 @@ async fn connection(stream: NetStream, api: Arc<Api>, router: Router, hosts: Arc
             let at_once = page::file(request.method(), request.uri().path())
                 .or_else(|| api.browsers.answer(&sender, &request))
                 .or_else(|| access::refusal(&request));
+            if at_once.is_none() && access::needed(request.method(), request.uri().path()).is_some() {
+                trust.grant();
+            }
             let mut response = match at_once {
                 Some(response) => response,
                 None => match api.browsers.check_body(&sender, request.map(Body::new)).await {
