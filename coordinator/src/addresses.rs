@@ -117,7 +117,7 @@ impl BindAddress {
 
     fn bind(&self) -> Result<TcpListener, CoordinatorError> {
         let broken = |e: std::io::Error| self.refuse(e.to_string());
-        let socket = holdfast_runtime::address_to_bind(self.address.as_str()).map_err(broken)?;
+        let socket = holdfast_runtime::resolver::own_address(&self.address).map_err(broken)?;
         let listener = TcpListener::bind(socket).map_err(|error| {
             self.refuse(match error.kind() {
                 ErrorKind::AddrInUse => {

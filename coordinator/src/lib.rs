@@ -7,6 +7,7 @@ pub mod control;
 mod describer;
 pub mod features;
 pub mod isolation;
+mod known_hosts;
 pub mod leader;
 pub mod live;
 pub mod recovery;

@@ -113,6 +113,7 @@ async fn run_until(
     if let Some(notice) = earlier_verdict(&data_dir) {
         return Err(CoordinatorError::StaleLog(notice));
     }
+    let known_hosts = crate::known_hosts::keep(data_dir.clone(), crate::known_hosts::restore(&data_dir));
     let snapshots = Arc::new(LateStorage::new(settings.checkpoint_dir.as_deref(), config));
     let is_new = !was_started(&data_dir);
     snapshots.begin(is_new).await.map_err(|error| match error {
@@ -214,6 +215,7 @@ async fn run_until(
         never = periodic_backup::run(snapshots.as_ref(), &handle, settings.backups, backup_failures) => match never {},
         never = watch_storage(&snapshots, &handle) => match never {},
         never = check_new_cluster(checked_storage, &handle, clock.clone(), check_failure) => match never {},
+        never = known_hosts => match never {},
         never = warm_plans(&handle, &planner) => match never {},
         never = watch_clock(&handle, clock, incarnation) => match never {},
     };

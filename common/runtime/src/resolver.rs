@@ -1,9 +1,13 @@
 //! Resolves host names, and falls back to a name's last addresses while DNS fails or hangs. An
 //! election opens new connections, so it would otherwise depend on DNS.
 //!
+//! A coordinator keeps the addresses across its restarts, with [`known_names`] and [`restore`].
+//!
 //! An outdated address is no worse than one from a DNS cache. The cluster's processes verify each other's identity.
 
 use crate::BoxFuture;
+use holdfast_common::config::address::is_loopback;
+use holdfast_common::config::peers::host_of;
 use hyper_util::client::legacy::connect::dns::Name;
 use parking_lot::Mutex;
 use std::collections::BTreeMap;
@@ -81,6 +85,71 @@ impl Names {
             names.retain(|_, known| Some(known.resolved_at) > oldest);
         }
     }
+
+    /// In the format of `/etc/hosts`. The names of this machine's loopback interface need no DNS.
+    fn to_text(&self) -> String {
+        let mut lines = Vec::new();
+        for (host, known) in self.0.lock().iter() {
+            let addresses = known.addresses.iter().filter(|address| !address.is_loopback() || !is_loopback(host));
+            lines.extend(addresses.map(|address| format!("{address} {host}\n")));
+        }
+        // DNS servers rotate their answers.
+        lines.sort();
+        lines.concat()
+    }
+
+    fn restore(&self, text: &str) {
+        let mut restored: BTreeMap<&str, Vec<IpAddr>> = BTreeMap::new();
+        for (address, host) in text.lines().filter_map(|line| line.split_once(' ')) {
+            if let Ok(address) = address.parse() {
+                restored.entry(host).or_default().push(address);
+            }
+        }
+        for (host, addresses) in restored {
+            if self.last(host).is_none() {
+                self.record(host.to_owned(), Some(&addresses));
+            }
+        }
+    }
+
+    fn last(&self, host: &str) -> Option<Vec<IpAddr>> {
+        self.0.lock().get(host).map(|known| known.addresses.clone())
+    }
+}
+
+/// The last addresses of all names, as text for [`restore`].
+#[must_use]
+pub fn known_names() -> String {
+    NAMES.to_text()
+}
+
+/// Takes the [`known_names`] of an earlier process as the last addresses of their names. Invalid lines are skipped.
+pub fn restore(text: &str) {
+    NAMES.restore(text);
+}
+
+/// As [`crate::address_to_bind`], with the name's last addresses if DNS fails. It blocks.
+///
+/// # Errors
+/// If the name has never had an address.
+pub fn own_address(addr: &str) -> io::Result<SocketAddr> {
+    let found = crate::address_to_bind(addr);
+    let port = addr.rsplit_once(':').and_then(|(_, port)| port.parse::<u16>().ok());
+    let (Some(host), Some(port), Err(_)) = (host_of(addr), port, addr.parse::<SocketAddr>()) else {
+        return found;
+    };
+    match (found, NAMES.last(host)) {
+        (Ok(found), _) => {
+            NAMES.record(host.to_owned(), Some(&[found.ip()]));
+            Ok(found)
+        }
+        (Err(error), None) => Err(error),
+        (Err(error), Some(last)) => {
+            tracing::warn!(host, %error, "failed to resolve this process's own name; using its last address");
+            let last = Vec::from_iter(last.into_iter().map(|address| SocketAddr::new(address, port)));
+            crate::address_to_bind(last.as_slice())
+        }
+    }
 }
 
 /// The addresses of a host, which may be an IP address itself.
@@ -131,6 +200,18 @@ mod tests {
 
     fn address(last: u8) -> Vec<IpAddr> {
         vec![IpAddr::from([127, 0, 0, last])]
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_new_process_has_the_addresses_of_the_one_before_until_dns_answers() {
+        static BEFORE: Names = Names(Mutex::new(BTreeMap::new()));
+        static AFTER: Names = Names(Mutex::new(BTreeMap::new()));
+        BEFORE.record("localhost".to_owned(), Some(&address(1)));
+        assert_eq!(resolve(&BEFORE, Some(2), 0).await, Some(address(2)));
+        assert_eq!(BEFORE.to_text(), "127.0.0.2 c\n");
+        AFTER.restore(&format!("torn line\n{}", BEFORE.to_text()));
+        assert_eq!(resolve(&AFTER, None, 0).await, Some(address(2)));
+        assert_eq!(resolve(&AFTER, Some(3), 0).await, Some(address(3)));
     }
 
     #[tokio::test(start_paused = true)]

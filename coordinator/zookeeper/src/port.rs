@@ -124,7 +124,7 @@ async fn bind(address: &str) -> io::Result<BoundListener> {
     match holdfast_runtime::bind_simulated(address).await {
         Some(bound) => bound,
         None => {
-            std::net::TcpListener::bind(holdfast_runtime::address_to_bind(address)?).map(BoundListener::from)
+            std::net::TcpListener::bind(holdfast_runtime::resolver::own_address(address)?).map(BoundListener::from)
         }
     }
 }
