@@ -8,8 +8,9 @@ use std::time::Duration;
 use tokio::time::Instant;
 
 /// Between two handovers of one coordinator for faults that ended in between. A leader's own load can cause such faults, and
-/// would cause them on each successor. The first repeat does not wait, because it may be a coincidence.
+/// would cause them on each successor. The first [`PROMPT_REPEATS`] do not wait, because a machine's fault may come and go.
 const REPEAT_BACKOFF: Backoff = Backoff::from_millis(30_000, 3_600_000);
+const PROMPT_REPEATS: u32 = 3;
 /// The backoff starts again after twice its pause and this time without a handover.
 const QUIET: Duration = Duration::from_secs(60);
 
@@ -75,7 +76,7 @@ impl Handovers {
         }
         let pause = last
             .repeats
-            .checked_sub(1)
+            .checked_sub(PROMPT_REPEATS)
             .map_or(Duration::ZERO, |waits| REPEAT_BACKOFF.delay(waits));
         if since < pause {
             return false;
@@ -227,8 +228,8 @@ mod tests {
             now += after;
             Some(after.as_secs())
         };
-        let repeated = [0, 10, 10, 10, 10, 3600].map(|rest_s| seconds_after(rest_s, stalled));
-        assert_eq!(repeated, [5, 5, 20, 50, 110, 5].map(Some));
+        let repeated = [0, 10, 10, 10, 10, 10, 10, 3600].map(|rest_s| seconds_after(rest_s, stalled));
+        assert_eq!(repeated, [5, 5, 5, 5, 20, 50, 110, 5].map(Some));
         assert_eq!(seconds_after(10, |since| stalled(since + QUIET)), Some(2));
     }
 }
