@@ -67,6 +67,8 @@ pub struct LiveWorker {
     pub locality: Locality,
     /// Its memory, if it knows a limit.
     pub memory: Option<MemoryReport>,
+    /// When it has returned, if this leader had given it up.
+    pub returned_ms: Option<UnixMillis>,
 }
 
 /// A worker's hardware; 0 where unknown.

@@ -69,10 +69,27 @@ struct StoreRequests {
 impl HttpService for StoreRequests {
     async fn call(&self, request: HttpRequest) -> Result<HttpResponse, HttpError> {
         let wait = self.connector.throttling_wait;
-        let response = match self.connector.paces_changes {
-            true => throttling::send_paced(&self.client, &request, wait).await?,
-            false => throttling::send(&self.client, &request, wait).await?,
+        let sending = async {
+            match self.connector.paces_changes {
+                true => throttling::send_paced(&self.client, &request, wait).await,
+                false => throttling::send(&self.client, &request, wait).await,
+            }
         };
+        let uri = request.uri();
+        let server = || {
+            let default_port = if uri.scheme_str() == Some("https") {
+                443
+            } else {
+                80
+            };
+            format!(
+                "{}:{}",
+                uri.host().unwrap_or_default(),
+                uri.port_u16().unwrap_or(default_port)
+            )
+        };
+        let is_unanswered = |error: &HttpError| error.kind() == object_store::client::HttpErrorKind::Connect;
+        let response = holdfast_runtime::servers::calling(server, is_unanswered, sending).await?;
         match listing::is_listing(&request) && response.status().is_success() {
             true => listing::with_valid_keys(response, &self.connector.skipped_keys).await,
             false => Ok(response),

@@ -154,6 +154,12 @@ pub(crate) fn of_task() -> Option<JobCall> {
     TASK_CALL.try_with(|call| *call).ok()
 }
 
+/// The call of the enclosing [`watched`].
+pub(crate) fn of_thread() -> Option<JobCall> {
+    let current = THREAD.try_with(|thread| *locked(&thread.current));
+    Some(current.ok()??.call)
+}
+
 /// Looks at all watched threads.
 pub fn sample() {
     for thread in threads() {

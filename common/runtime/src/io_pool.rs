@@ -27,9 +27,10 @@ pub enum IoPoolError {
     Panicked,
 }
 
-/// Starts a task on the thread that has the fewest. Dropping the handle detaches the task.
+/// Starts a task on the thread that has the fewest. Dropping the handle detaches the task. It works for the caller's job.
 pub fn spawn<F: Future<Output = ()> + 'static>(task: impl FnOnce() -> F + Send + 'static) -> JoinHandle<()> {
-    POOL.spawn_pinned(task)
+    let owner = crate::servers::owner();
+    POOL.spawn_pinned(move || crate::servers::owned_by(owner, task()))
 }
 
 /// As [`spawn`], but dropping the handle cancels the task.

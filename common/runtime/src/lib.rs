@@ -21,8 +21,9 @@ pub mod log_queue;
 pub mod log_tail;
 pub mod memory;
 mod net;
-mod resolver;
+pub mod resolver;
 pub mod security;
+pub mod servers;
 pub mod tls;
 
 pub use address_book::AddressBook;

@@ -90,7 +90,10 @@ impl Names {
     fn to_text(&self) -> String {
         let mut lines = Vec::new();
         for (host, known) in self.0.lock().iter() {
-            let addresses = known.addresses.iter().filter(|address| !address.is_loopback() || !is_loopback(host));
+            let addresses = known
+                .addresses
+                .iter()
+                .filter(|address| !address.is_loopback() || !is_loopback(host));
             lines.extend(addresses.map(|address| format!("{address} {host}\n")));
         }
         // DNS servers rotate their answers.
@@ -134,7 +137,9 @@ pub fn restore(text: &str) {
 /// If the name has never had an address.
 pub fn own_address(addr: &str) -> io::Result<SocketAddr> {
     let found = crate::address_to_bind(addr);
-    let port = addr.rsplit_once(':').and_then(|(_, port)| port.parse::<u16>().ok());
+    let port = addr
+        .rsplit_once(':')
+        .and_then(|(_, port)| port.parse::<u16>().ok());
     let (Some(host), Some(port), Err(_)) = (host_of(addr), port, addr.parse::<SocketAddr>()) else {
         return found;
     };

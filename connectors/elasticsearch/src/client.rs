@@ -4,6 +4,7 @@ use super::login::SearchLogin;
 use bytes::Bytes;
 use holdfast_aws::{AwsError, AwsIdentity};
 use holdfast_runtime::external_http::{HttpSetupError, client_builder, failure_reason};
+use holdfast_runtime::servers::calling;
 use holdfast_runtime::tls::{self, ClientTls, ClientTlsError, ServerCheck};
 use reqwest::header::AUTHORIZATION;
 use reqwest::{Client, RequestBuilder, StatusCode, Url};
@@ -287,10 +288,18 @@ impl<'a> BulkClient<'a> {
     }
 
     async fn call_once(&mut self, request: RequestBuilder) -> Result<(StatusCode, Vec<u8>), BulkError> {
+        let url = &self.endpoint.urls[self.host];
+        let address = format!(
+            "{}:{}",
+            url.host_str().unwrap_or_default(),
+            url.port_or_known_default().unwrap_or_default()
+        );
+        let server = || address.clone();
         if self.has_timed_out {
             let probe = self.http.head(beside(&self.endpoint.urls[self.host], &[]));
             let (probe, _) = self.with_login(probe).await?;
-            let response = probe.send().await.map_err(transport_error)?;
+            let response = calling(server, reqwest::Error::is_connect, probe.send()).await;
+            let response = response.map_err(transport_error)?;
             let status = response.status().as_u16();
             if is_retriable(status) {
                 return Err(status_error(status, &[]));
@@ -299,7 +308,7 @@ impl<'a> BulkClient<'a> {
         let (request, signer) = self.with_login(request).await?;
         // The task's lease is checked when it continues, so a pause while the request was built cannot make it a late one.
         tokio::task::yield_now().await;
-        let result = receive(request).await;
+        let result = calling(server, reqwest::Error::is_connect, receive(request)).await;
         self.has_timed_out = match &result {
             Ok((status, _)) => *status == StatusCode::GATEWAY_TIMEOUT,
             Err(error) => error.is_timeout(),

@@ -6,6 +6,7 @@ use crate::sasl::{self, Sasl};
 use crate::tls;
 use bytes::{BufMut, Bytes, BytesMut};
 use holdfast_runtime::ByteStream;
+use holdfast_runtime::servers::calling;
 use holdfast_runtime::tls::{ClientTls, ReloadingTls};
 use kafka_protocol::messages::{ApiVersionsRequest, RequestHeader, ResponseHeader};
 use kafka_protocol::protocol::{
@@ -113,7 +114,12 @@ impl BrokerConnection {
             false => "the broker's advertised.listeners",
         };
         let opening = async {
-            let stream = holdfast_runtime::connect(address).await.map_err(|e| {
+            let connecting = calling(
+                || address.to_owned(),
+                |_| true,
+                holdfast_runtime::connect(address),
+            );
+            let stream = connecting.await.map_err(|e| {
                 Error::Unreachable(format!(
                     "cannot connect to Kafka at {address} (from {origin}): {e}"
                 ))
@@ -164,9 +170,11 @@ impl BrokerConnection {
     ) -> Result<R::Response, Error> {
         let version = self.version::<R>(newest)?;
         self.used = Instant::now();
-        let response = timeout(deadline, self.exchange(request, version)).await;
+        let address = self.address.clone();
+        let exchange = timeout(deadline, self.exchange(request, version));
+        let response = calling(|| address.clone(), |_| true, exchange).await;
         response.unwrap_or_else(|_| {
-            let (address, seconds) = (&self.address, deadline.as_secs_f64());
+            let seconds = deadline.as_secs_f64();
             Err(Error::Unreachable(format!(
                 "request to Kafka at {address} timed out after {seconds} s"
             )))

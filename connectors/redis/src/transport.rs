@@ -2,6 +2,7 @@
 
 use super::client::{RedisAddress, RedisEndpoint};
 use holdfast_runtime::ByteStream;
+use holdfast_runtime::servers::calling;
 use holdfast_runtime::tls::{ClientTls, ReloadingTls};
 use redis::aio::MultiplexedConnection;
 use redis::{AsyncConnectionConfig, ErrorKind, RedisConnectionInfo, RedisError, RedisResult};
@@ -73,8 +74,12 @@ pub(super) async fn connect(
         let config = AsyncConnectionConfig::new().set_response_timeout(Some(endpoint.timeout));
         MultiplexedConnection::new_with_config(login, stream, config).await
     };
-    let opened = tokio::time::timeout(endpoint.timeout, Box::pin(opening)).await;
-    let (commands, driver) = opened.map_err(|_| io::Error::from(io::ErrorKind::TimedOut))??;
+    let in_time = async {
+        let opened = tokio::time::timeout(endpoint.timeout, Box::pin(opening)).await;
+        opened.unwrap_or_else(|_| Err(io::Error::from(io::ErrorKind::TimedOut).into()))
+    };
+    let server = || holdfast_common::config::address::join(host, *port);
+    let (commands, driver) = calling(server, redis::RedisError::is_io_error, in_time).await?;
     Ok(RedisLink {
         commands,
         _driver: AbortOnDropHandle::new(tokio::spawn(driver)),

@@ -4,6 +4,7 @@ use crate::mysql::MySql;
 use crate::postgres::Postgres;
 use crate::tls::Mode;
 use crate::{Error, JdbcErrorKind, SqlDialect, TableDefinition};
+use holdfast_runtime::servers::calling;
 use std::time::Duration;
 use tokio::time::{Instant, sleep, timeout};
 
@@ -25,6 +26,12 @@ pub(crate) async fn with_timeout<T>(
     timeout(deadline, call).await.map_err(late)?
 }
 
+/// A wrong password is an answer. MySQL blocks a host after many unused connections without a login between them, so neither
+/// that nor a statement that waits for a lock may have its server checked.
+fn is_unanswered(error: &Error) -> bool {
+    error.kind == JdbcErrorKind::Transient
+}
+
 impl SqlConnection {
     /// Connects to the first host that answers. PostgreSQL shows `label` in its list of connections.
     pub(crate) async fn open(table: &TableDefinition, label: &str) -> Result<Self, Error> {
@@ -37,7 +44,8 @@ impl SqlConnection {
                 ))),
                 SqlDialect::MySql => Ok(Self::MySql(MySql::open(table, host, *port, mode).await?)),
             };
-            result = with_timeout(database.connect_timeout, connect(database.tls.mode)).await;
+            let connecting = with_timeout(database.connect_timeout, connect(database.tls.mode));
+            result = calling(|| format!("{host}:{port}"), is_unanswered, Box::pin(connecting)).await;
             if database.tls.mode == Mode::Prefer
                 && result.as_ref().is_err_and(|e| e.kind == JdbcErrorKind::Tls)
             {

@@ -123,6 +123,10 @@ pub(super) async fn current_problems(api: &Api, moment: &ApiSnapshot) -> Vec<Pro
         security::expired_peer(),
         moment.now_ms,
     ));
+    found.extend(process_problems::zookeeper_reconnects(
+        api.deps.zookeeper.reconnects(moment.now_ms),
+    ));
+    found.extend(process_problems::expiring_yarn_token());
     found.extend(super::backup::problem(api));
     found.extend(super::recovery::problem(api, &moment.state));
     found.extend(super::user_code::missing_artifacts(api, &moment.state));

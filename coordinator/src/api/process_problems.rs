@@ -1,4 +1,5 @@
-//! The problems that coordinators, workers and gateways have alike: certificates that expire, and logs that are not read.
+//! The problems that coordinators, workers and gateways have alike: certificates and tokens that expire, logs that are not
+//! read, and clients that lose their connections.
 
 use crate::live::LiveView;
 use holdfast_proto::zookeeper::GatewayHealth;
@@ -10,6 +11,8 @@ use std::collections::BTreeMap;
 const CERTIFICATE_EXPIRED: &str = "certificate-expired";
 const RENEWAL_ADVICE: &str =
     "renew it, for example with 'holdfast certificates'; processes read renewed files without a restart";
+/// Set by the YARN application master if the ResourceManager will not replace its delegation token.
+const YARN_TOKEN_VARIABLE: &str = "YARN_MASTER_TOKEN_EXPIRES";
 /// Processes that the problem of a shared certificate names.
 const NAMES_SHOWN: usize = 5;
 
@@ -106,6 +109,31 @@ fn dropped_log_lines(report: &ProcessReport) -> Option<ProblemInfo> {
             report.name, report.log_lines_dropped
         ),
         advice: "check the program that reads its log, or the log file's disk; 'holdfast logs' has the newest lines".to_owned(),
+        ..ProblemInfo::default()
+    })
+}
+
+pub(super) fn zookeeper_reconnects(count: usize) -> Option<ProblemInfo> {
+    (count > 0).then(|| ProblemInfo {
+        kind: "zookeeper-clients-reconnected",
+        severity: "warning",
+        message: format!("ZooKeeper clients have lost their connections and resumed their sessions {count} times lately"),
+        advice: "a gateway or coordinator was restarted or had fallen behind the log, or the clients' network has failed; Flink \
+             then restarts its jobs, unless it is set to tolerate suspended connections"
+            .to_owned(),
+        ..ProblemInfo::default()
+    })
+}
+
+/// Reported from the start, because no coordinator is left to report it once YARN has given the application up.
+pub(super) fn expiring_yarn_token() -> Option<ProblemInfo> {
+    std::env::var_os(YARN_TOKEN_VARIABLE).map(|_| ProblemInfo {
+        kind: "yarn-token-expires",
+        severity: "warning",
+        message: "YARN cannot restart the application master after its delegation token has expired, by default after seven days"
+            .to_owned(),
+        advice: "set yarn.resourcemanager.proxy-user-privileges.enabled in yarn-site.xml on all nodes, and restart the cluster"
+            .to_owned(),
         ..ProblemInfo::default()
     })
 }

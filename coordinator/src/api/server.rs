@@ -73,7 +73,13 @@ pub async fn serve(listener: TcpListener, deps: ApiDeps) -> std::io::Result<()> 
     }
 }
 
-async fn connection(stream: NetStream, api: Arc<Api>, router: Router, hosts: Arc<AllowedHosts>, trust: ConnectionTrust) {
+async fn connection(
+    stream: NetStream,
+    api: Arc<Api>,
+    router: Router,
+    hosts: Arc<AllowedHosts>,
+    trust: ConnectionTrust,
+) {
     if let Err(error) = stream.set_nodelay() {
         tracing::debug!(%error, "failed to set TCP_NODELAY on a REST connection");
     }

@@ -168,6 +168,8 @@ pub struct Registration {
     pub local_states: LocalStates,
     /// The jobs whose sources are paused there.
     pub paused_jobs: BTreeSet<JobId>,
+    /// Its former leader fell silent, and did not close the stream.
+    pub follows_silent_leader: bool,
 }
 
 /// What a worker runs of an attempt.

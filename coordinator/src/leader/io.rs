@@ -358,10 +358,13 @@ impl LeaderIo {
         }
     }
 
-    /// Dials a worker's data address once.
+    /// Finds out whether a worker's data address accepts connections now, or refuses them.
     pub async fn probe(self, incarnation: Incarnation, data_addr: String) -> Option<LeaderInput> {
-        let listens = self.dialer.accepts_connections(&data_addr).await;
-        listens.then_some(LeaderInput::Listens { incarnation })
+        if self.dialer.accepts_connections(&data_addr).await {
+            return Some(LeaderInput::Listens { incarnation });
+        }
+        let refused = self.dialer.is_refused(&data_addr).await;
+        refused.then_some(LeaderInput::Redialed { incarnation, refused })
     }
 
     /// Dials a worker's data address until it is refused, or for half a second.

@@ -32,7 +32,8 @@ const JUST_STARTED_MS: u64 = 10_000;
 const MISSED_HEARTBEATS: u64 = 4;
 /// Shorter heartbeat intervals count as this, because timers and ticks are not more exact.
 const INTERVAL_MS_MIN: u64 = 50;
-/// How long a new leader waits for a worker whose address refuses connections. The worker may still register, because a
+/// How long a new leader waits for a worker whose address refuses connections, once the living workers are known to search for
+/// it ([`WorkerRegistry::are_workers_searching`]). The worker may still register, because a
 /// firewall may block coordinators from workers' data ports. After a full cluster restart it may also just be starting, and
 /// the job is better spread over all workers than placed on the first.
 const RETURN_WAIT_MS: u64 = 300;
@@ -147,8 +148,15 @@ pub struct WorkerRegistry {
     given_up: BTreeMap<String, Incarnation>,
     /// Expected workers whose address refuses this leader, and until when they are waited for.
     refusing: BTreeMap<Incarnation, u64>,
-    /// Expected workers whose address accepts connections.
+    /// A known worker has come without waiting for a silent leader, so the others' streams have ended too. Until then they may
+    /// be attached to the former leader, and a refusal may be a firewall's.
+    are_workers_searching: bool,
+    /// Workers whose address accepts connections.
     listening: BTreeSet<Incarnation>,
+    /// Workers whose address has refused this leader while they were attached. A later refusal does not show their death.
+    firewalled: BTreeSet<Incarnation>,
+    /// Workers that were given up for their silence and have returned, and when.
+    returned: BTreeMap<Incarnation, UnixMillis>,
     /// Workers of new names that have come while others were expected: they may be their replacements.
     newcomers: BTreeSet<Incarnation>,
     last_step_ms: u64,
@@ -305,6 +313,19 @@ impl WorkerRegistry {
         if !is_known && self.awaits_any() {
             self.newcomers.insert(hello.incarnation);
         }
+        if is_known
+            && !hello.follows_silent_leader
+            && !std::mem::replace(&mut self.are_workers_searching, true)
+        {
+            let until_ms = now_ms.saturating_add(self.return_wait_ms());
+            self.refusing
+                .values_mut()
+                .for_each(|refusing_ms| *refusing_ms = until_ms);
+            self.find_earliest_loss();
+        }
+        if given_up == Some(hello.incarnation) {
+            self.returned.insert(hello.incarnation, wall_ms);
+        }
         if let Some(old) = given_up.filter(|old| *old != hello.incarnation) {
             self.supersede(old);
         }
@@ -367,6 +388,9 @@ impl WorkerRegistry {
         };
         self.refusing.remove(&entry.incarnation);
         self.sessions.insert(hello.session, entry.incarnation);
+        if !self.listening.contains(&entry.incarnation) {
+            changes.push(RegistryChange::Probe(entry.incarnation, entry.data_addr.clone()));
+        }
         changes.push(RegistryChange::Attached(entry.incarnation, hello.session));
         self.insert(entry);
         self.expect_replacements();
@@ -449,8 +473,8 @@ impl WorkerRegistry {
         vec![RegistryChange::Redial(incarnation, entry.data_addr.clone())]
     }
 
-    /// The result of a redial. If it was refused the worker is lost, unless it has registered meanwhile or may still register
-    /// with this new leader.
+    /// The result of a redial. If it was refused the worker is lost, unless it has registered meanwhile, may still register
+    /// with this new leader, or is behind a firewall.
     pub fn redialed(&mut self, incarnation: Incarnation, refused: bool) -> Vec<RegistryChange> {
         match self.workers.get(&incarnation).map(|entry| entry.link) {
             Some(WorkerConnection::Expected) if refused => {
@@ -459,7 +483,11 @@ impl WorkerRegistry {
                 self.expect_loss(until_ms);
                 Vec::new()
             }
-            Some(WorkerConnection::Suspected) if refused => {
+            Some(WorkerConnection::Attached(_)) if refused && !self.listening.contains(&incarnation) => {
+                self.firewalled.insert(incarnation);
+                Vec::new()
+            }
+            Some(WorkerConnection::Suspected) if refused && !self.firewalled.contains(&incarnation) => {
                 self.lose(incarnation, "its connection broke and a new one was refused")
             }
             _ => Vec::new(),
@@ -468,7 +496,9 @@ impl WorkerRegistry {
 
     /// The answer to a probe.
     pub fn listens(&mut self, incarnation: Incarnation) {
-        self.listening.insert(incarnation);
+        self.listening
+            .extend(self.workers.contains_key(&incarnation).then_some(incarnation));
+        self.firewalled.remove(&incarnation);
         self.expect_replacements();
     }
 
@@ -550,6 +580,7 @@ impl WorkerRegistry {
         }
         let silent_ms = entry.last_contact_ms.saturating_add(silence_timeout_ms);
         let refusing_ms = self.refusing.get(&entry.incarnation).copied();
+        let refusing_ms = refusing_ms.filter(|_| self.are_workers_searching);
         refusing_ms.map_or(silent_ms, |until_ms| until_ms.min(silent_ms))
     }
 
@@ -606,6 +637,9 @@ impl WorkerRegistry {
         self.given_up.insert(entry.resource_id.clone(), incarnation);
         self.refusing.remove(&incarnation);
         self.newcomers.remove(&incarnation);
+        self.listening.remove(&incarnation);
+        self.firewalled.remove(&incarnation);
+        self.returned.remove(&incarnation);
         if let WorkerConnection::Attached(session) = entry.link {
             self.sessions.remove(&session);
         }
@@ -631,6 +665,12 @@ impl WorkerRegistry {
     #[must_use]
     pub fn get(&self, incarnation: Incarnation) -> Option<&WorkerEntry> {
         self.workers.get(&incarnation)
+    }
+
+    /// When a worker has returned that this leader had given up.
+    #[must_use]
+    pub fn returned_ms(&self, incarnation: Incarnation) -> Option<UnixMillis> {
+        self.returned.get(&incarnation).copied()
     }
 
     /// The worker with a resource id.

@@ -78,6 +78,7 @@ pub fn hello(session: SessionId, register: Register) -> Result<Registration, Wor
         memory: register.memory,
         age_ms: register.age_ms,
         leaving: register.leaving,
+        follows_silent_leader: register.follows_silent_leader,
         allows_user_code: register.user_code,
         local_states: local_states(register.local_states)?,
         paused_jobs: register

@@ -29,9 +29,16 @@ const SYNCED_ENTRIES_MAX: u64 = 1_000;
 pub struct ZooKeeperHandle {
     server: Option<(Arc<SharedServer>, String)>,
     gateways: Arc<Mutex<GatewayReports>>,
+    reconnects: Arc<Mutex<crate::leader::SessionReconnects>>,
 }
 
 impl ZooKeeperHandle {
+    /// How often sessions have lately continued on a new connection, to any server.
+    #[must_use]
+    pub fn reconnects(&self, now_ms: u64) -> usize {
+        self.reconnects.lock().recent(now_ms)
+    }
+
     /// The gateways that report to this coordinator as their leader.
     #[must_use]
     pub fn gateways(&self) -> Vec<pb::GatewayHealth> {
@@ -128,6 +135,7 @@ impl EmbeddedZooKeeper {
             handle: ZooKeeperHandle {
                 server: None,
                 gateways: Arc::clone(&self.service.gateways),
+                reconnects: Arc::clone(&self.service.reconnects),
             },
             leader_side,
             thread: None,

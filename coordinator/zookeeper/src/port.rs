@@ -123,9 +123,8 @@ async fn verify_tokens(server: Arc<SharedServer>) {
 async fn bind(address: &str) -> io::Result<BoundListener> {
     match holdfast_runtime::bind_simulated(address).await {
         Some(bound) => bound,
-        None => {
-            std::net::TcpListener::bind(holdfast_runtime::resolver::own_address(address)?).map(BoundListener::from)
-        }
+        None => std::net::TcpListener::bind(holdfast_runtime::resolver::own_address(address)?)
+            .map(BoundListener::from),
     }
 }
 

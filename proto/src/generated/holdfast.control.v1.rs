@@ -147,6 +147,9 @@ pub struct Register {
     /// Jobs whose sources are paused here, until a trigger resumes them.
     #[prost(bytes = "bytes", repeated, tag = "90")]
     pub paused_jobs: ::prost::alloc::vec::Vec<::prost::bytes::Bytes>,
+    /// Its former leader fell silent, and did not close the stream. Other workers may still be attached to that one.
+    #[prost(bool, tag = "91")]
+    pub follows_silent_leader: bool,
 }
 /// A worker's memory and its limit. Absent if it knows no limit.
 #[derive(Clone, PartialEq, ::prost::Message)]
@@ -504,7 +507,7 @@ pub struct WorkerHealth {
     #[prost(message, repeated, tag = "78")]
     pub job_faults: ::prost::alloc::vec::Vec<JobFault>,
 }
-/// Something on the worker's own machine keeps a job from working.
+/// Something on the worker's own machine, or in its network, keeps a job from working.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct JobFault {
     #[prost(bytes = "bytes", tag = "1")]
@@ -515,9 +518,15 @@ pub struct JobFault {
     pub hung: i32,
     #[prost(uint64, tag = "4")]
     pub hung_ms: u64,
-    /// Of a disk or a mount, if nothing hangs.
+    /// Of a disk, a mount or an upload, if nothing hangs.
     #[prost(string, tag = "5")]
     pub error: ::prost::alloc::string::String,
+    /// The error is of an upload to snapshot storage.
+    #[prost(bool, tag = "6")]
+    pub is_upload: bool,
+    /// Instead of an error: the `host:port` of a server that a connector waits for or cannot connect to.
+    #[prost(string, tag = "7")]
+    pub server: ::prost::alloc::string::String,
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct HeartbeatReply {
@@ -554,6 +563,9 @@ pub struct ProbeRequest {
     /// Keep so many threads busy for a moment.
     #[prost(uint32, tag = "5")]
     pub cpu_threads: u32,
+    /// Open a TCP connection to each `host:port`.
+    #[prost(string, repeated, tag = "6")]
+    pub servers: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct ProbeReport {
@@ -566,6 +578,9 @@ pub struct ProbeReport {
     pub peers: ::prost::alloc::vec::Vec<ProbeResult>,
     #[prost(message, optional, tag = "4")]
     pub cpu: ::core::option::Option<CpuProbeResult>,
+    /// In the order of the request.
+    #[prost(message, repeated, tag = "5")]
+    pub servers: ::prost::alloc::vec::Vec<ProbeResult>,
 }
 /// The CPU that was got while the probe's threads were busy, in thousandths of a processor.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]

@@ -174,7 +174,11 @@ impl ObjectStore for HdfsStore {
         path: &Path,
         _: PutMultipartOptions,
     ) -> Result<Box<dyn MultipartUpload>> {
-        Ok(Box::new(HdfsUpload::new(self.use_client(), path.clone(), self.thread)))
+        Ok(Box::new(HdfsUpload::new(
+            self.use_client(),
+            path.clone(),
+            self.thread,
+        )))
     }
 
     /// The bytes come from DataNodes, which ask for no Kerberos ticket.

@@ -41,7 +41,9 @@ impl CallThread {
                 let _ = answer.send(result);
             };
             runtime.clone().spawn_blocking(move || runtime.block_on(running));
-            answered.await.map_err(|_| failed("the HDFS client has panicked"))?
+            answered
+                .await
+                .map_err(|_| failed("the HDFS client has panicked"))?
         })
     }
 
@@ -80,9 +82,16 @@ mod tests {
             std::future::pending::<Result<()>>().await
         };
         let deadline = Duration::from_millis(50);
-        assert!(tokio::time::timeout(deadline, CallThread::Own.run(call)).await.is_err());
+        assert!(
+            tokio::time::timeout(deadline, CallThread::Own.run(call))
+                .await
+                .is_err()
+        );
         drop(kdc);
-        assert_eq!(ended.recv_timeout(Duration::from_secs(60)), Err(RecvTimeoutError::Disconnected));
+        assert_eq!(
+            ended.recv_timeout(Duration::from_secs(60)),
+            Err(RecvTimeoutError::Disconnected)
+        );
     }
 
     #[tokio::test]

@@ -68,7 +68,10 @@ pub async fn make_durable(
     let watch_local = |(uid, prepare): (String, PrepareJob)| -> (String, PrepareJob) {
         match services.directories.has_sink(job, attempt, &uid) {
             true => (uid, Box::new(move || hung_calls::watched(call, prepare))),
-            false => (uid, prepare),
+            false => (
+                uid,
+                Box::new(move || holdfast_runtime::servers::on_behalf_of(call, prepare)),
+            ),
         }
     };
     let prepares = captured.prepares.into_iter().map(watch_local).collect();
@@ -104,10 +107,13 @@ pub async fn make_durable(
         .suspicions
         .watch_storage(upload, |result| matches!(result, Err(UploadError::Storage(_))))
         .await;
-    if let Err(UploadError::State(error)) = &uploaded
-        && is_of_state_disk(error)
-    {
-        services.job_faults.disk_failed(job, attempt, error);
+    match &uploaded {
+        Err(UploadError::State(error)) if is_of_state_disk(error) => {
+            services.job_faults.disk_failed(job, attempt, error);
+        }
+        Err(UploadError::Storage(error)) => services.job_faults.upload_failed(job, attempt, error),
+        Err(_) => {}
+        Ok(_) => services.suspicions.check_idle_storage(&services.store, cluster),
     }
     let acknowledged = uploaded.and_then(|written| {
         inject::point(points::WORKER_UPLOAD_AFTER).map_err(UploadError::Injected)?;

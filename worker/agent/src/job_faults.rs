@@ -1,5 +1,5 @@
-//! What keeps a job from working on this machine: its hung calls, and the failures of its local files. Heartbeats carry both, and
-//! the leader decides whether the job leaves (docs/internals/adr/0077).
+//! What keeps a job from working on this machine: its hung calls, the failures of its local files and its uploads, and the
+//! servers that it waits for. Heartbeats carry them, and the leader decides whether the job leaves (docs/internals/adr/0077).
 
 use holdfast_common::limits::HUNG_CALLS_PER_JOB_MAX;
 use holdfast_common::{AttemptId, JobId};
@@ -21,16 +21,21 @@ const ERROR_CHARS_MAX: usize = 400;
 /// The errors that a file system reports, and a connection does not.
 const DISK_ERRORS: [Errno; 5] = [Errno::IO, Errno::NOSPC, Errno::DQUOT, Errno::ROFS, Errno::STALE];
 
-/// The last failure of each job's local files since the heartbeat before.
+/// The last failure of each job's local files or uploads since the heartbeat before.
 #[derive(Debug, Default)]
 pub struct FaultReporter(Mutex<BTreeMap<JobId, JobFault>>);
 
 impl FaultReporter {
     /// A task or its checkpoint has failed because of a disk or a mount.
     pub(crate) fn disk_failed(&self, job: JobId, attempt: AttemptId, error: &dyn Error) {
+        self.0.lock().insert(job, failure_of(job, attempt, error));
+    }
+
+    /// Snapshot storage has not accepted a task's state.
+    pub(crate) fn upload_failed(&self, job: JobId, attempt: AttemptId, error: &dyn Error) {
         let fault = JobFault {
-            error: error.to_string().chars().take(ERROR_CHARS_MAX).collect(),
-            ..fault_of(job, attempt)
+            is_upload: true,
+            ..failure_of(job, attempt, error)
         };
         self.0.lock().insert(job, fault);
     }
@@ -47,7 +52,13 @@ impl FaultReporter {
             hung_ms: u64::try_from(hung_for.as_millis()).unwrap_or(u64::MAX),
             ..fault_of(call.job, call.attempt)
         });
-        hung.chain(std::mem::take(&mut *self.0.lock()).into_values())
+        let suspected = holdfast_runtime::servers::take_suspected().into_iter();
+        let waits = suspected.map(|(job, (attempt, server))| JobFault {
+            server,
+            ..fault_of(job, attempt)
+        });
+        hung.chain(waits)
+            .chain(std::mem::take(&mut *self.0.lock()).into_values())
             .collect()
     }
 }
@@ -57,6 +68,13 @@ fn fault_of(job: JobId, attempt: AttemptId) -> JobFault {
         job_id: job.to_bytes().to_vec().into(),
         attempt: attempt.0,
         ..JobFault::default()
+    }
+}
+
+fn failure_of(job: JobId, attempt: AttemptId, error: &dyn Error) -> JobFault {
+    JobFault {
+        error: error.to_string().chars().take(ERROR_CHARS_MAX).collect(),
+        ..fault_of(job, attempt)
     }
 }
 

@@ -33,12 +33,20 @@ pub(super) async fn run(
     let storage = || beside_uploads(timeout, &uploads, write(&store, cluster));
     let storage = OptionFuture::from(request.storage.then(storage));
     let peers = join_all(request.peers.iter().map(|peer| connect(&engine, peer, timeout)));
-    let (storage, peers, cpu) = tokio::join!(storage, peers, spin(request.cpu_threads));
+    let dial = |server: &String| {
+        let server = server.clone();
+        timed(timeout, async move {
+            holdfast_runtime::connect(&server).await.map(drop)
+        })
+    };
+    let servers = join_all(request.servers.iter().map(dial));
+    let (storage, peers, servers, cpu) = tokio::join!(storage, peers, servers, spin(request.cpu_threads));
     ProbeReport {
         round: request.round,
         storage,
         peers,
         cpu,
+        servers,
     }
 }
 

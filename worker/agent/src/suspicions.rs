@@ -1,6 +1,9 @@
 //! Notices that this worker's storage or CPU may be faulty. The leader has that verified by probes.
 
+use holdfast_common::{ClusterId, layout};
 use holdfast_runtime::hung_calls;
+use holdfast_storage::SnapshotStore;
+use parking_lot::Mutex;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering::Relaxed};
 use std::time::Duration;
@@ -8,6 +11,8 @@ use tokio::time::{Instant, sleep_until, timeout};
 
 /// Work on storage that takes longer may hang. Its own deadline is much later.
 const SLOW_STORAGE: Duration = Duration::from_secs(2);
+/// A worker whose checkpoints upload nothing for this long reads the storage's marker.
+const IDLE_STORAGE: Duration = Duration::from_secs(10);
 /// Half the period of a cgroup's CPU quota, so that a throttled process is late for this timer.
 const STALL_TIMER: Duration = Duration::from_millis(50);
 
@@ -18,6 +23,8 @@ pub struct Suspicions {
     stalled_us: AtomicU64,
     /// Objects that its tasks have stored.
     pub(super) uploads: Arc<AtomicU64>,
+    /// When storage was last known to be in use, and the count of uploads then.
+    storage_used: Mutex<Option<(Instant, u64)>>,
 }
 
 impl Suspicions {
@@ -67,6 +74,27 @@ impl Suspicions {
         }
     }
 
+    /// Called after a checkpoint. Little state travels in acknowledgements, so a worker would otherwise notice that it has lost
+    /// the storage only when a job has to restore there. The checkpoint does not wait for the result.
+    pub(super) fn check_idle_storage(self: &Arc<Self>, store: &SnapshotStore, cluster: ClusterId) {
+        let uploads = self.uploads.load(Relaxed);
+        let mut used = self.storage_used.lock();
+        let idle_since = used.filter(|(_, before)| *before == uploads).map(|(at, _)| at);
+        if idle_since.is_some_and(|since| since.elapsed() < IDLE_STORAGE) {
+            return;
+        }
+        *used = Some((Instant::now(), uploads));
+        if idle_since.is_some() {
+            let (suspicions, store) = (Arc::clone(self), store.clone());
+            tokio::spawn(async move {
+                let path = layout::probe(cluster);
+                let _ = suspicions
+                    .watch_storage(store.require_marker(&path), Result::is_err)
+                    .await;
+            });
+        }
+    }
+
     /// Has the leader check whether this worker and others can write to snapshot storage.
     pub(super) fn suspect_storage(&self) {
         self.storage.store(true, Relaxed);
@@ -85,7 +113,32 @@ impl Suspicions {
 
 #[cfg(test)]
 mod tests {
+    #![allow(clippy::unwrap_used)]
     use super::*;
+
+    #[tokio::test(start_paused = true)]
+    async fn a_worker_that_uploads_nothing_notices_that_it_has_lost_the_storage() {
+        let config = holdfast_common::config::Configuration::new();
+        for (name, is_mounted, uploads, expected) in [
+            ("a", true, 0, false),
+            ("b", false, 0, true),
+            ("c", false, 1, false),
+        ] {
+            let store = SnapshotStore::open(&format!("memory://idle-{name}"), &config).unwrap();
+            let (store, cluster) = (store.requiring_marker(), ClusterId(3));
+            if is_mounted {
+                store.mark(cluster, &[]).await.unwrap();
+            }
+            let suspicions = Arc::new(Suspicions::default());
+            for second in 0..=IDLE_STORAGE.as_secs() {
+                assert!(!suspicions.take_storage(), "{name} after {second} s");
+                suspicions.uploads.fetch_add(uploads, Relaxed);
+                suspicions.check_idle_storage(&store, cluster);
+                tokio::time::sleep(Duration::from_secs(1)).await;
+            }
+            assert_eq!(suspicions.take_storage(), expected, "{name}");
+        }
+    }
 
     #[tokio::test(start_paused = true)]
     async fn storage_is_suspected_when_work_fails_or_is_slow() {

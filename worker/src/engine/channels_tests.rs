@@ -62,7 +62,9 @@ fn connect(peer: usize, format: WireFormat, stream: DuplexStream) -> Arc<PeerCon
     );
     let (reader, writer) = tokio::io::split(stream);
     let running = connection.clone();
-    tokio::spawn(async move { running.run(reader, writer, &DelayMeter::default()).await });
+    tokio::spawn(async move {
+        running.run(reader, writer, &DelayMeter::default()).await;
+    });
     connection
 }
 

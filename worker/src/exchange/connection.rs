@@ -255,25 +255,29 @@ impl PeerConnection {
         }
     }
 
-    /// Moves frames until the connection is lost or the link is stopped. A loss fails every task that still needs it.
-    pub async fn run<R, W>(self: Arc<Self>, reader: R, writer: W, delays: &DelayMeter)
+    /// Moves frames until the connection is lost or the link is stopped. A loss fails every task that still needs it. Returns
+    /// whether the peer has fallen silent.
+    pub async fn run<R, W>(self: Arc<Self>, reader: R, writer: W, delays: &DelayMeter) -> bool
     where
         R: AsyncRead + Unpin,
         W: AsyncWrite + Unpin,
     {
         let last_activity = LastActivity::new();
         let reader = last_activity.listen(reader);
+        let mut is_silent = false;
         let lost = tokio::select! {
-            () = self.stop.cancelled() => return,
+            () = self.stop.cancelled() => return false,
             Err(error) = self.read_frames(BufReader::with_capacity(64 << 10, reader)) => error.to_string(),
             Err(error) = self.write_frames(BufWriter::with_capacity(64 << 10, writer)) => {
                 FrameError::Io(error).to_string()
             }
             timeout = last_activity.lost(self.heartbeat_timeout, delays, || self.send_keepalive()) => {
+                is_silent = true;
                 format!("{HEARTBEAT_TIMED_OUT} {} ms", timeout.as_millis())
             }
         };
         self.lose(&lost);
+        is_silent
     }
 
     /// Whatever else waits to be sent is a sign of life itself.

@@ -27,6 +27,10 @@ const SLOW_TRY: Duration = Duration::from_secs(1);
 const DEPLOYMENT_WAIT: Duration = Duration::from_millis(100);
 /// What a probe names as its attempt.
 const NO_ATTEMPT: (JobId, AttemptId) = (JobId(0), AttemptId(0));
+/// The text in a probe's handshake and in its reply is padded to this length, so that a link that drops full packets fails it.
+const PROBE_TEXT_BYTES: usize = 4000;
+
+type UnreachablePeers = Arc<Mutex<BTreeSet<Incarnation>>>;
 
 /// A worker at the other end.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
@@ -53,8 +57,8 @@ pub struct ConnectionManager {
     attempts: Mutex<BTreeMap<(JobId, AttemptId), ExpectedPeer>>,
     attempt_added: Notify,
     delays: Arc<DelayMeter>,
-    /// Peers that tries have not reached, until that is reported.
-    unreachable: Mutex<BTreeSet<Incarnation>>,
+    /// Peers that tries have not reached or that have fallen silent, until that is reported.
+    unreachable: UnreachablePeers,
 }
 
 impl ConnectionManager {
@@ -68,7 +72,7 @@ impl ConnectionManager {
             attempts: Mutex::default(),
             attempt_added: Notify::new(),
             delays: Arc::default(),
-            unreachable: Mutex::default(),
+            unreachable: Arc::default(),
         });
         let weak = Arc::downgrade(&manager);
         runtime.spawn(async move {
@@ -107,7 +111,8 @@ impl ConnectionManager {
         &self.delays
     }
 
-    /// The peers that deployments have failed to reach, or have been slow to reach, since the last call.
+    /// The peers that deployments have failed to reach, or have been slow to reach, and those that have fallen silent, since the
+    /// last call.
     #[must_use]
     pub fn take_unreachable(&self) -> BTreeSet<Incarnation> {
         std::mem::take(&mut *self.unreachable.lock())
@@ -138,13 +143,15 @@ impl ConnectionManager {
         let _ = timeout(DEPLOYMENT_WAIT, self.deployed((hello.job, hello.attempt))).await;
         let connection = match self.admit(&hello) {
             Ok(connection) => connection,
-            Err(HandshakeRejection::NotDeployedYet(reason)) => return refuse(stream, reason, true).await,
+            Err(HandshakeRejection::NotDeployedYet(reason)) => {
+                return refuse(stream, padded((hello.job, hello.attempt), &reason), true).await;
+            }
             Err(HandshakeRejection::Permanent(reason)) => return refuse(stream, reason, false).await,
         };
         let welcome = Frame::Welcome.encode();
         // If this fails, so will the first read: the link reports it.
         let _ = timeout(RPC_DEADLINE, stream.write_all(&welcome)).await;
-        run(connection, stream, self.delays.clone()).await;
+        self.run(connection, stream, hello.from).await;
     }
 
     /// Returns when the attempt's peers are expected, or at once for a probe.
@@ -209,7 +216,7 @@ impl ConnectionManager {
         while Instant::now() < deadline {
             match timeout_at(deadline, self.watched_handshake(peer, &hello)).await {
                 Ok(Ok(stream)) => {
-                    self.runtime.spawn(run(connection, stream, self.delays.clone()));
+                    self.runtime.spawn(self.run(connection, stream, peer.incarnation));
                     return Ok(());
                 }
                 // It lives, and reads its state, for as long as a deployment may take.
@@ -239,13 +246,28 @@ impl ConnectionManager {
         })
     }
 
+    /// Runs a link, and reports its peer if that falls silent.
+    fn run(
+        &self,
+        connection: Arc<PeerConnection>,
+        stream: NetStream,
+        peer: Incarnation,
+    ) -> impl Future<Output = ()> + use<> {
+        let (delays, unreachable) = (self.delays.clone(), self.unreachable.clone());
+        async move {
+            if move_frames(connection, stream, delays).await {
+                unreachable.lock().insert(peer);
+            }
+        }
+    }
+
     fn hello(&self, job: JobId, attempt: AttemptId, peer: &Peer) -> bytes::Bytes {
         let hello = Frame::Hello(Handshake {
             job,
             attempt,
             from: self.me.incarnation,
             to: peer.incarnation,
-            from_addr: self.me.addr.clone(),
+            from_addr: padded((job, attempt), &self.me.addr),
         });
         hello.encode()
     }
@@ -289,8 +311,18 @@ impl ConnectionManager {
     }
 }
 
-/// Moves a link's frames over a connection.
-async fn run(connection: Arc<PeerConnection>, stream: NetStream, delays: Arc<DelayMeter>) {
+/// A text of a handshake, which is long in a probe.
+fn padded(attempt: (JobId, AttemptId), text: &str) -> String {
+    let bytes = if attempt == NO_ATTEMPT {
+        PROBE_TEXT_BYTES
+    } else {
+        0
+    };
+    text.to_owned() + &" ".repeat(bytes.saturating_sub(text.len()))
+}
+
+/// Moves a link's frames over a connection. Returns whether the peer has fallen silent.
+async fn move_frames(connection: Arc<PeerConnection>, stream: NetStream, delays: Arc<DelayMeter>) -> bool {
     // The kernel must not give up before the longest timeout that the link may come to have.
     if let Err(error) = socket::prepare(&stream, connection.heartbeat_timeout().max(WORKER_TIMEOUT_MAX)) {
         // The link notices a silent peer by itself; the kernel would only notice it on its own side too.
@@ -299,11 +331,11 @@ async fn run(connection: Arc<PeerConnection>, stream: NetStream, delays: Arc<Del
     match stream {
         NetStream::Tcp(stream) => {
             let (reader, writer) = stream.into_split();
-            connection.run(reader, writer, &delays).await;
+            connection.run(reader, writer, &delays).await
         }
         NetStream::Tls(_) | NetStream::Simulated(_) => {
             let (reader, writer) = tokio::io::split(stream);
-            connection.run(reader, writer, &delays).await;
+            connection.run(reader, writer, &delays).await
         }
     }
 }

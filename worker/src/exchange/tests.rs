@@ -413,7 +413,9 @@ fn a_peer_times_out_unless_it_sends_keepalives() {
         let ((lonely, lonely_task), (first, first_task), (second, _)) = (ends(), ends(), ends());
         let spawn = |connection: Arc<PeerConnection>, io| {
             let (reader, writer) = tokio::io::split(io);
-            tokio::spawn(async move { connection.run(reader, writer, &Default::default()).await });
+            tokio::spawn(async move {
+                connection.run(reader, writer, &Default::default()).await;
+            });
         };
         let began = std::time::Instant::now();
         spawn(lonely, cut_off);

@@ -32,6 +32,8 @@ const NO_TIMEOUTS: &str = "SELECT set_config(name, '0', true) FROM pg_settings \
 
 pub(crate) struct Postgres {
     client: Client,
+    /// The server's `host:port`.
+    address: String,
     /// The statements that begin a transaction.
     begin: String,
     _socket: AbortOnDropHandle<Result<(), tokio_postgres::Error>>,
@@ -150,9 +152,15 @@ impl Postgres {
         }
         Ok(Self {
             client,
+            address: format!("{host}:{port}"),
             begin,
             _socket,
         })
+    }
+
+    /// Runs statements on this connection. While they are slow, the cluster checks whether this worker still reaches the server.
+    pub(crate) async fn watched<T>(&self, work: impl Future<Output = Result<T, Error>>) -> Result<T, Error> {
+        holdfast_runtime::servers::calling(|| self.address.clone(), |_| false, Box::pin(work)).await
     }
 
     /// The statements that begin a transaction with the connection's settings.

@@ -281,7 +281,7 @@ impl<'a> TableWriter<'a> {
         let result = match &mut session.connection {
             SqlConnection::Postgres(postgres) => {
                 let fence = session.is_fenced.then_some(self.fence);
-                transaction.on_postgres(postgres, fence).await
+                postgres.watched(transaction.on_postgres(postgres, fence)).await
             }
             SqlConnection::MySql(mysql) => transaction.on_mysql(mysql).await,
         };
@@ -324,7 +324,7 @@ impl<'a> TableWriter<'a> {
         }
         session.target = match &mut session.connection {
             SqlConnection::Postgres(postgres) => {
-                with_timeout(self.deadline, postgres.inspect(self.table)).await?
+                with_timeout(self.deadline, postgres.watched(postgres.inspect(self.table))).await?
             }
             SqlConnection::MySql(mysql) => with_timeout(self.deadline, mysql.inspect(self.table)).await?,
         };

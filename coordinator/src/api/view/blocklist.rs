@@ -85,7 +85,9 @@ fn stall_problem(cluster_snapshot: ClusterSnapshot<'_>, stall: &JobStall) -> Opt
         kind: "job-stalled",
         severity,
         message: format!("job '{}' {verb} worker '{worker}': {cause}", job.name),
-        advice: format!("check the worker's local disks and the mounts of the job's output; {remedy}"),
+        advice: format!(
+            "check the worker's local disks, the job's mounts, and its route to the job's servers and stores; {remedy}"
+        ),
         jid: Some(job.id.to_string()),
         ..ProblemInfo::default()
     })

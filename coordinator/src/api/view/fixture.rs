@@ -270,6 +270,7 @@ pub(crate) fn running() -> (State, LiveView) {
                 heartbeat_ms: 10_000,
                 free_slots: 0,
                 allows_user_code: false,
+                returned_ms: None,
                 locality: Locality {
                     node: "node-1".to_owned(),
                     zone: "zone-a".to_owned(),

@@ -27,6 +27,8 @@ const OBJECTS_SHOWN: usize = 3;
 const DELETION_BACKLOG_MIN: usize = 32;
 /// A worker reports several times a second.
 const WORKER_SILENT_MS: u64 = 1000;
+/// A worker that has returned after its timeout is a problem for this long.
+const RETURNED_MS: u64 = 5 * 60_000;
 /// Of a limit of ZooKeeper's data tree, above which it is a problem.
 const TREE_LIMIT_PERCENT: u64 = 80;
 
@@ -75,6 +77,7 @@ pub fn problems(
             let advice = "check its process and its network; after heartbeat.timeout its jobs restart on other workers";
             found.push(warning("worker-silent", message, advice));
         }
+        found.extend(paused(cluster_snapshot, &worker.resource_id));
         found.extend(wrong_clock(cluster_snapshot, &worker.resource_id));
         if let Some((short, job)) = memory::of_worker(cluster_snapshot, &worker.resource_id) {
             found.push(ProblemInfo {
@@ -101,6 +104,15 @@ pub fn problems(
     found.extend(of_zookeeper(&zookeeper(&cluster_snapshot.state.zookeeper, None)));
     found.sort_by_key(|problem| problem.severity != "error");
     found
+}
+
+fn paused(cluster_snapshot: ClusterSnapshot<'_>, worker: &str) -> Option<ProblemInfo> {
+    let returned_ms = cluster_snapshot.live.workers.get(worker)?.returned_ms?;
+    (cluster_snapshot.now_ms.abs_diff(returned_ms) < RETURNED_MS).then(|| {
+        let message = format!("worker {worker} was silent for longer than its timeout and has returned; the jobs on it were restarted");
+        let advice = "look for pauses of its machine or its network; raise heartbeat.timeout if they are usual";
+        warning("worker-paused", message, advice)
+    })
 }
 
 fn wrong_clock(cluster_snapshot: ClusterSnapshot<'_>, worker: &str) -> Option<ProblemInfo> {
@@ -528,6 +540,21 @@ mod tests {
         };
         assert_eq!(message(0), None);
         assert!(message(-90_000).unwrap().contains("90 s behind"));
+    }
+
+    #[test]
+    fn a_worker_that_returns_after_its_timeout_is_reported_for_a_while() {
+        let (state, mut live) = fixture::running();
+        live.workers.get_mut("worker-1").unwrap().returned_ms = Some(10_000);
+        let kinds = [10_500, 10_000 + RETURNED_MS].map(|now_ms| {
+            let cluster_snapshot = ClusterSnapshot {
+                state: &state,
+                live: &live,
+                now_ms,
+            };
+            paused(cluster_snapshot, "worker-1").map(|problem| problem.kind)
+        });
+        assert_eq!(kinds, [Some("worker-paused"), None]);
     }
 
     #[test]

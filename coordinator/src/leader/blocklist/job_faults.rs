@@ -1,7 +1,8 @@
-//! Which workers stall one job, because its calls hang or its files fail there (docs/internals/adr/0077). Pure.
+//! Which workers stall one job, because its calls hang there, or its files, its uploads or its connections to a server
+//! fail (docs/internals/adr/0077). Pure.
 //!
-//! A mount that hangs on all workers looks the same at first. So the job tries: it avoids the worker, and becomes more patient
-//! with each try that no undisturbed checkpoint has followed.
+//! A mount that hangs on all workers looks the same at first. So the job tries: it avoids the worker, and its stall
+//! timeout grows with each try that no undisturbed checkpoint has followed.
 
 use holdfast_common::backoff::Backoff;
 use holdfast_common::{AttemptId, Incarnation};
@@ -9,11 +10,15 @@ use holdfast_proto::control::{HungWork, JobFault};
 use std::collections::{BTreeMap, BTreeSet};
 
 /// For how long a call must hang: 10 s in the first two tries, and then three times as long in each.
-const PATIENCE: Backoff = Backoff::from_millis(10_000, 600_000).with_multiplier(3.0);
+const STALL_TIMEOUT: Backoff = Backoff::from_millis(10_000, 600_000).with_multiplier(3.0);
+/// The timeout of the second and the third try while the calls on the workers before still hang, so that they were not merely
+/// slow. A job then leaves three workers in turn within 30 s.
+const REPEATED_STALL_MS: u64 = 6_000;
+const REPEATED_TRIES: u32 = 2;
 
-/// Failures of a job's files on one worker.
+/// Failures of a job's files, uploads or connections on one worker.
 #[derive(Debug)]
-struct DiskFailures {
+struct LastingFailures {
     first_ms: u64,
     last_ms: u64,
     last: JobFault,
@@ -24,7 +29,7 @@ struct WorkerFaults {
     /// Those of its last heartbeat. A call outlives its attempt, and shows that the worker is still faulty.
     hung: Vec<JobFault>,
     /// Since the job's last checkpoint.
-    failures: Option<DiskFailures>,
+    failures: Option<LastingFailures>,
     avoided_until_ms: Option<u64>,
 }
 
@@ -66,7 +71,7 @@ impl JobFaults {
     pub(super) fn record(&mut self, now_ms: u64, worker: Incarnation, fault: JobFault) {
         let faults = self.workers.entry(worker).or_default();
         if fault.hung() == HungWork::None {
-            faults.failures = Some(DiskFailures {
+            faults.failures = Some(LastingFailures {
                 first_ms: faults.failures.as_ref().map_or(now_ms, |known| known.first_ms),
                 last_ms: now_ms,
                 last: fault,
@@ -79,18 +84,34 @@ impl JobFaults {
         faults.hung.push(fault);
     }
 
-    /// Avoids, until `until_ms`, the workers whose faults have outlasted the job's patience. Returns them with their evidence.
+    /// Avoids, until `until_ms`, the workers whose faults have outlasted the stall timeout. Returns them with their evidence.
     pub(super) fn judge(&mut self, attempt: AttemptId, until_ms: u64) -> Vec<(Incarnation, String)> {
         let earlier_tries = u32::try_from(self.tries.range(..attempt).count()).unwrap_or(u32::MAX);
-        let patience_ms = PATIENCE.delay_ms(earlier_tries.saturating_sub(1));
+        let mut avoided = self
+            .workers
+            .values()
+            .filter(|faults| faults.avoided_until_ms.is_some())
+            .peekable();
+        let still_hang = avoided.peek().is_some() && avoided.all(|faults| !faults.hung.is_empty());
+        let timeout_ms = STALL_TIMEOUT.delay_ms(earlier_tries.saturating_sub(1));
+        let hung_ms = match still_hang && (1..=REPEATED_TRIES).contains(&earlier_tries) {
+            true => REPEATED_STALL_MS,
+            false => timeout_ms,
+        };
         let mut judged = Vec::new();
         for (worker, faults) in &mut self.workers {
             // An older call counts too, once the attempt hangs itself: the recovery has already waited for the same mount.
             let hung = faults.hung_in(attempt).and(faults.longest_hung());
-            let hung = hung.filter(|fault| fault.hung_ms >= patience_ms);
-            // An error is clearer than a delay, so half the time suffices.
-            let is_lasting =
-                |failures: &&DiskFailures| failures.last_ms - failures.first_ms >= patience_ms / 2;
+            let hung = hung.filter(|fault| fault.hung_ms >= hung_ms);
+            let is_lasting = |failures: &&LastingFailures| {
+                let needed_ms = match failures.last.is_upload {
+                    // A store may reject the job's objects from all workers, so these tries back off faster.
+                    true => STALL_TIMEOUT.delay_ms(earlier_tries.saturating_mul(2)),
+                    // An error is clearer than a delay.
+                    false => timeout_ms / 2,
+                };
+                failures.last_ms - failures.first_ms >= needed_ms
+            };
             let failed = faults.failures.as_ref().filter(is_lasting);
             let cause = hung.or(failed.map(|failures| &failures.last)).map(describe);
             if let Some(cause) = cause.filter(|_| faults.avoided_until_ms.is_none()) {
@@ -100,6 +121,13 @@ impl JobFaults {
             }
         }
         judged
+    }
+
+    /// A probe of snapshot storage has failed, which explains the failed uploads. They count only where small objects are stored.
+    pub(super) fn forget_uploads(&mut self) {
+        for faults in self.workers.values_mut() {
+            faults.failures.take_if(|failures| failures.last.is_upload);
+        }
     }
 
     /// Whether a call of the job hangs on a worker.
@@ -168,7 +196,7 @@ impl JobFaults {
                 .is_some();
             faults
                 .failures
-                .take_if(|failures| has_expired || now_ms >= failures.last_ms + PATIENCE.max_ms());
+                .take_if(|failures| has_expired || now_ms >= failures.last_ms + STALL_TIMEOUT.max_ms());
             let is_known =
                 !faults.hung.is_empty() || faults.failures.is_some() || faults.avoided_until_ms.is_some();
             is_known && is_registered(*worker)
@@ -179,6 +207,8 @@ impl JobFaults {
 
 fn describe(fault: &JobFault) -> String {
     let work = match fault.hung() {
+        HungWork::None if !fault.server.is_empty() => return fault.error.clone(),
+        HungWork::None if fault.is_upload => return format!("its uploads fail there: {}", fault.error),
         HungWork::None => return format!("its files fail there: {}", fault.error),
         HungWork::Deployment => "its deployment",
         HungWork::Task => "a task",

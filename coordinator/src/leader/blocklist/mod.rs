@@ -21,7 +21,7 @@ use holdfast_common::features::BLOCKLIST;
 use holdfast_common::{AttemptId, Incarnation, JobId, LeaderEpoch};
 use holdfast_machine::blocklist::{BlockKind, WorkerBlock};
 use holdfast_machine::command::Command;
-use holdfast_machine::state::{SlotAssignment, State};
+use holdfast_machine::state::State;
 use holdfast_proto::control::{JobFault, ProbeRequest, WorkerHealth};
 use job_faults::JobFaults;
 use prober::Prober;
@@ -256,8 +256,14 @@ impl Blocklist {
             known.forget_hung(worker);
             concerned.push(*job);
         }
-        for fault in faults.into_iter().filter(|_| self.settings.is_enabled) {
+        for mut fault in faults.into_iter().filter(|_| self.settings.is_enabled) {
             if let Ok(job) = JobId::from_bytes(&fault.job_id) {
+                if !fault.server.is_empty() {
+                    match self.prober.suspect_server(worker, job, fault.server.clone()) {
+                        Some(evidence) => fault.error = evidence,
+                        None => continue,
+                    }
+                }
                 self.job_faults
                     .entry(job)
                     .or_default()
@@ -340,17 +346,8 @@ impl Blocklist {
     }
 
     /// A task on `worker` has ended an attempt with an error that may pass. True if the job avoids that worker from now on.
-    pub fn task_failed(
-        &mut self,
-        now_ms: u64,
-        job: JobId,
-        worker: Incarnation,
-        assignment: &[SlotAssignment],
-    ) -> bool {
-        self.task_failures
-            .entry(job)
-            .or_default()
-            .record(now_ms, worker, assignment)
+    pub fn task_failed(&mut self, now_ms: u64, job: JobId, worker: Incarnation) -> bool {
+        self.task_failures.entry(job).or_default().record(now_ms, worker)
     }
 
     /// An attempt has completed a checkpoint, so the job works where it is.
@@ -428,6 +425,9 @@ impl Blocklist {
             |worker: &WorkerEntry| in_force(blocks, &worker.resource_id, worker.incarnation).is_some();
         for blame in self.prober.advance(step.now.mono_ms, step.registry, &is_blocked) {
             self.block(step, blame);
+        }
+        if self.prober.take_storage_failure() {
+            self.job_faults.values_mut().for_each(JobFaults::forget_uploads);
         }
         self.blocks.retain(|_, known| advance(step, known));
         let is_registered = |worker: Incarnation| step.registry.get(worker).is_some();

@@ -5,8 +5,8 @@ use super::load::LoadWindow;
 use super::round::{Blame, ProbeRound, Suspect};
 use crate::leader::delay::MeasuredDelay;
 use crate::leader::registry::{WorkerEntry, WorkerRegistry};
-use holdfast_common::Incarnation;
 use holdfast_common::backoff::Backoff;
+use holdfast_common::{Incarnation, JobId};
 use holdfast_machine::blocklist::BlockKind;
 use holdfast_proto::control::{ProbeRequest, WorkerHealth};
 use std::collections::{BTreeMap, BTreeSet};
@@ -27,10 +27,23 @@ const PROBE_TIMEOUT_MS: u64 = 2_000;
 const SUSPECTS_PER_ROUND: usize = 16;
 /// Before a cleared suspect is probed again. Large uploads and slow sinks raise suspicions for as long as a job runs.
 const CLEARED_BACKOFF: Backoff = Backoff::from_millis(1_000, 4_000);
-/// The same for CPU, whose probe takes half a second of a processor.
-const CPU_CLEARED_BACKOFF: Backoff = Backoff::from_millis(4_000, 30_000);
+/// The same for CPU, whose probe takes half a second of a processor, and for another system's server.
+const COSTLY_CLEARED_BACKOFF: Backoff = Backoff::from_millis(4_000, 30_000);
 /// A suspect that raises no suspicion for this long starts afresh.
 const FORGET_AFTER_MS: u64 = 60_000;
+
+/// How far the check of a server has come. Witnesses connect only a few times for one fault, because MySQL blocks a host that
+/// keeps closing connections unused.
+#[derive(Debug, Default, PartialEq, Eq)]
+enum ServerVerdict {
+    /// The suspect tries alone: most slow calls wait for a server that it reaches.
+    #[default]
+    Unchecked,
+    /// The suspect cannot connect, so witnesses try too.
+    Unreachable,
+    /// Only the suspect cannot connect, by this evidence. It tries alone again, to show when the fault ends.
+    Confirmed(String),
+}
 
 /// What is known about one suspect.
 #[derive(Debug, Default)]
@@ -44,16 +57,20 @@ struct Suspicion {
     cleared: u32,
     /// How often that was after a strike.
     recoveries: u32,
+    /// The `host:port` of a [`Suspect::Server`].
+    server: String,
+    verdict: ServerVerdict,
 }
 
 impl Suspicion {
     fn close(&mut self, suspect: Suspect, now_ms: u64) {
         let backoff = match suspect {
-            Suspect::Cpu(_) => CPU_CLEARED_BACKOFF,
+            Suspect::Cpu(_) | Suspect::Server(..) => COSTLY_CLEARED_BACKOFF,
             Suspect::Link { .. } | Suspect::Storage(_) => CLEARED_BACKOFF,
         };
         self.is_open = false;
         self.strikes = None;
+        self.verdict = ServerVerdict::Unchecked;
         self.due_ms = now_ms.saturating_add(backoff.delay_ms(self.cleared));
         self.cleared = self.cleared.saturating_add(1);
     }
@@ -76,6 +93,8 @@ pub(super) struct Prober {
     rounds: u64,
     storage_delay: MeasuredDelay,
     storage_down_until_ms: u64,
+    /// A probe of storage has failed since [`Self::take_storage_failure`].
+    has_storage_failed: bool,
 }
 
 impl Prober {
@@ -113,6 +132,28 @@ impl Prober {
         round.request(from).cloned()
     }
 
+    /// A job's connector waits for a server. Returns the evidence if it is known that only this worker cannot reach one.
+    pub(super) fn suspect_server(
+        &mut self,
+        worker: Incarnation,
+        job: JobId,
+        address: String,
+    ) -> Option<String> {
+        let suspicion = self.suspicions.entry(Suspect::Server(worker, job)).or_default();
+        suspicion.is_open = true;
+        match &suspicion.verdict {
+            ServerVerdict::Unchecked => suspicion.server = address,
+            ServerVerdict::Confirmed(cause) => return Some(cause.clone()),
+            ServerVerdict::Unreachable => {}
+        }
+        None
+    }
+
+    /// Whether any worker has failed a probe of storage since the last call.
+    pub(super) fn take_storage_failure(&mut self) -> bool {
+        std::mem::take(&mut self.has_storage_failed)
+    }
+
     pub(super) fn is_storage_down(&self, now_ms: u64) -> bool {
         now_ms < self.storage_down_until_ms
     }
@@ -148,6 +189,7 @@ impl Prober {
             self.storage_delay.observe(now_ms, delay_ms);
         }
         let without_storage: BTreeSet<Incarnation> = ended.round.storage_results(false).collect();
+        self.has_storage_failed |= !without_storage.is_empty();
         if ended.round.storage_results(true).next().is_some() {
             self.storage_down_until_ms = 0;
             // A job that leaves the suspect must not go to a witness that has failed as well.
@@ -166,6 +208,20 @@ impl Prober {
             let Some(suspicion) = self.suspicions.get_mut(suspect) else {
                 continue;
             };
+            if let Suspect::Server(worker, _) = *suspect
+                && witnesses.is_empty()
+            {
+                let result = ended.round.server_result(*suspect, worker);
+                if result.is_some_and(|result| result.error.is_some()) {
+                    // A confirmed fault is checked again only while the job still meets it.
+                    suspicion.is_open = suspicion.verdict == ServerVerdict::Unchecked;
+                    if suspicion.is_open {
+                        suspicion.verdict = ServerVerdict::Unreachable;
+                    }
+                    suspicion.due_ms = ended.started_ms + ROUND_PACE_MS;
+                    continue;
+                }
+            }
             // A worker that has stopped altogether is left to the heartbeat timeout.
             let blame = ended.round.blame(registry, *suspect);
             let Some(blame) = blame.filter(|blame| !registry.is_silent(blame.worker, now_ms)) else {
@@ -180,9 +236,14 @@ impl Prober {
             let is_disputed = suspect.kind() == BlockKind::Storage
                 && witnesses.iter().any(|witness| without_storage.contains(witness));
             let needed = STRIKES + suspicion.recoveries + if is_disputed { DISPUTED_STRIKES } else { 0 };
-            if strikes >= needed.min(STRIKES_MAX) {
-                suspicion.close(*suspect, now_ms);
-                faulty.push(blame);
+            match suspect {
+                _ if strikes < needed.min(STRIKES_MAX) => {}
+                // The worker stays usable for other jobs.
+                Suspect::Server(..) => suspicion.verdict = ServerVerdict::Confirmed(blame.cause),
+                _ => {
+                    suspicion.close(*suspect, now_ms);
+                    faulty.push(blame);
+                }
             }
         }
         faulty
@@ -225,8 +286,14 @@ impl Prober {
             if witnesses.is_empty() {
                 witnesses = blocked;
             }
-            if witnesses.is_empty() && suspect.kind() != BlockKind::Network {
+            if witnesses.is_empty() && !matches!(suspect, Suspect::Link { .. }) {
                 continue;
+            }
+            if let (Suspect::Server(..), Some(suspicion)) = (suspect, self.suspicions.get(&suspect)) {
+                round.servers.insert(suspect, suspicion.server.clone());
+                if suspicion.verdict != ServerVerdict::Unreachable {
+                    witnesses.clear();
+                }
             }
             // A witness may be faulty itself, so others follow after a round without a finding.
             let first = cleared as usize % witnesses.len().max(1);

@@ -1,7 +1,7 @@
 //! One round of probes: suspects and witnesses try the same things at the same time, and the difference shows who is at fault.
 
 use crate::leader::registry::WorkerRegistry;
-use holdfast_common::Incarnation;
+use holdfast_common::{Incarnation, JobId};
 use holdfast_machine::blocklist::BlockKind;
 use holdfast_proto::control::{ProbeReport, ProbeRequest, ProbeResult, SlotLocation};
 use std::collections::BTreeMap;
@@ -21,19 +21,21 @@ pub(super) enum Suspect {
     Storage(Incarnation),
     /// A worker's share of CPU.
     Cpu(Incarnation),
+    /// A worker's connections to a server that a job's connector uses.
+    Server(Incarnation, JobId),
 }
 
 impl Suspect {
     pub(super) fn workers(self) -> Vec<Incarnation> {
         match self {
             Self::Link { from, to } => vec![from, to],
-            Self::Storage(worker) | Self::Cpu(worker) => vec![worker],
+            Self::Storage(worker) | Self::Cpu(worker) | Self::Server(worker, _) => vec![worker],
         }
     }
 
     pub(super) fn kind(self) -> BlockKind {
         match self {
-            Self::Link { .. } => BlockKind::Network,
+            Self::Link { .. } | Self::Server(..) => BlockKind::Network,
             Self::Storage(_) => BlockKind::Storage,
             Self::Cpu(_) => BlockKind::Cpu,
         }
@@ -56,6 +58,8 @@ pub(super) struct ProbeRound {
     pub(super) timeout_ms: u64,
     /// Each suspect with its witnesses.
     pub(super) witnesses: BTreeMap<Suspect, Vec<Incarnation>>,
+    /// The address of each [`Suspect::Server`].
+    pub(super) servers: BTreeMap<Suspect, String>,
     requests: BTreeMap<Incarnation, ProbeRequest>,
     reports: BTreeMap<Incarnation, ProbeReport>,
 }
@@ -69,7 +73,7 @@ impl ProbeRound {
         }
     }
 
-    /// Adds the probes for a suspect. A probe of CPU has `threads`.
+    /// Adds the probes for a suspect. A probe of CPU has `threads`, and one of a server its entry in [`Self::servers`].
     pub(super) fn add(
         &mut self,
         registry: &WorkerRegistry,
@@ -93,6 +97,15 @@ impl ProbeRound {
             Suspect::Cpu(worker) => {
                 for worker in witnesses.iter().chain([&worker]) {
                     self.request_mut(*worker).cpu_threads = threads;
+                }
+            }
+            Suspect::Server(worker, _) => {
+                let address = self.servers.get(&suspect).cloned().unwrap_or_default();
+                for worker in witnesses.iter().chain([&worker]) {
+                    let servers = &mut self.request_mut(*worker).servers;
+                    if !servers.contains(&address) {
+                        servers.push(address.clone());
+                    }
                 }
             }
         }
@@ -159,6 +172,18 @@ impl ProbeRound {
         })
     }
 
+    /// How a worker has fared with the server of a suspect.
+    pub(super) fn server_result(&self, suspect: Suspect, worker: Incarnation) -> Option<&ProbeResult> {
+        let address = self.servers.get(&suspect)?;
+        let index = self
+            .requests
+            .get(&worker)?
+            .servers
+            .iter()
+            .position(|server| server == address)?;
+        self.reports.get(&worker)?.servers.get(index)
+    }
+
     /// Who is at fault, if the suspect has failed where a witness has passed.
     pub(super) fn blame(&self, registry: &WorkerRegistry, suspect: Suspect) -> Option<Blame> {
         let witnesses = self.witnesses.get(&suspect)?;
@@ -174,6 +199,18 @@ impl ProbeRound {
                 (
                     worker,
                     format!("it cannot write to snapshot storage, while worker '{witness}' can: {error}"),
+                )
+            }
+            Suspect::Server(worker, _) => {
+                let failed = self.server_result(suspect, worker)?;
+                let error = error_of(failed)?;
+                let passes =
+                    |witness: &&Incarnation| self.contradicts(self.server_result(suspect, **witness), failed);
+                let witness = name(*witnesses.iter().find(passes)?)?;
+                let address = self.servers.get(&suspect)?;
+                (
+                    worker,
+                    format!("it cannot connect to {address}, while worker '{witness}' can: {error}"),
                 )
             }
             Suspect::Cpu(worker) => {

@@ -90,6 +90,7 @@ impl LeaderCore {
             machine: e.machine,
             locality: e.locality.clone(),
             memory: e.memory.clone(),
+            returned_ms: self.registry.returned_ms(e.incarnation),
         }
     }
 }

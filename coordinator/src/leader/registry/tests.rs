@@ -243,20 +243,23 @@ fn a_leader_whose_claim_was_slow_waits_longer_for_its_workers() {
     }
 }
 
-/// A new leader that expects a worker whose address refuses it.
-fn refused() -> WorkerRegistry {
-    let mut registry = WorkerRegistry::new(200, 2000);
-    registry.wake(0);
-    let worker = RegisteredWorker {
-        resource_id: "w1".into(),
-        incarnation: Incarnation(1),
+fn logged(name: &str, incarnation: u128) -> RegisteredWorker {
+    RegisteredWorker {
+        resource_id: name.into(),
+        incarnation: Incarnation(incarnation),
         data_addr: "127.0.0.1:1".into(),
         slots: 1,
         version: String::new(),
         pid: 1,
         registered_ms: 0,
-    };
-    registry.expect(&worker, 0);
+    }
+}
+
+/// A new leader that expects a worker whose address refuses it.
+fn refused() -> WorkerRegistry {
+    let mut registry = WorkerRegistry::new(200, 2000);
+    registry.wake(0);
+    registry.expect(&logged("w1", 1), 0);
     assert!(registry.awaits_any());
     assert!(registry.redialed(Incarnation(1), true).is_empty());
     registry
@@ -278,7 +281,9 @@ fn heartbeats_do_not_postpone_the_next_tick() {
 fn scheduling_waits_for_restarting_workers() {
     let mut registry = refused();
     assert!(registry.awaits_any());
-    let mut late = registry.clone();
+    let mut late = refused();
+    late.expect(&logged("w2", 2), 0);
+    late.attach(hello("w2", 3, 11), 0, 0);
     assert!(is_lost(&registry.attach(hello("w1", 2, 10), 5, 0), 1));
     assert!(!registry.awaits_any());
     assert!(late.tick(RETURN_WAIT_MS - 1).is_empty());
@@ -295,6 +300,35 @@ fn a_worker_that_refuses_a_new_leader_and_comes_to_it_is_not_lost() {
     assert!(changes.contains(&RegistryChange::Attached(Incarnation(1), 10)) && !is_lost(&changes, 1));
     registry.on_message(10, RETURN_WAIT_MS, 0);
     assert!(registry.tick(RETURN_WAIT_MS).is_empty());
+}
+
+/// Workers leave a leader that is frozen only after their timeout, one after another.
+#[test]
+fn workers_behind_a_firewall_are_awaited_while_they_may_be_attached_to_a_silent_leader() {
+    let mut registry = refused();
+    registry.expect(&logged("w2", 2), 0);
+    registry.redialed(Incarnation(2), true);
+    assert!(registry.tick(1_900).is_empty());
+    let first = Registration {
+        follows_silent_leader: true,
+        ..hello("w2", 2, 11)
+    };
+    registry.attach(first, 1_900, 0);
+    assert!(registry.tick(2_999).is_empty());
+    assert!(is_lost(&registry.tick(3_000), 1));
+}
+
+#[test]
+fn a_worker_behind_a_firewall_is_not_lost_with_its_stream() {
+    let mut registry = WorkerRegistry::new(200, 2000);
+    let probe = RegistryChange::Probe(Incarnation(1), "127.0.0.1:1".to_owned());
+    assert!(registry.attach(hello("w1", 1, 10), 0, 0).contains(&probe));
+    assert!(registry.redialed(Incarnation(1), true).is_empty());
+    registry.closed(10);
+    assert!(registry.redialed(Incarnation(1), true).is_empty());
+    assert!(is_lost(&registry.tick(2_000), 1));
+    registry.attach(hello("w1", 1, 11), 2_500, 77);
+    assert_eq!(registry.returned_ms(Incarnation(1)), Some(77));
 }
 
 #[derive(Debug, Clone)]

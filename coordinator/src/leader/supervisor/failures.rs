@@ -272,7 +272,7 @@ fn count_against_worker(ctx: &mut Ctx<'_>, detected: &DetectedFailure) {
     if let Some(slot) = slots.iter().find(|slot| slot.resource_id == *name)
         && ctx
             .blocklist
-            .task_failed(ctx.now.mono_ms, ctx.job.id, slot.incarnation, slots)
+            .task_failed(ctx.now.mono_ms, ctx.job.id, slot.incarnation)
     {
         let text = format!("the job avoids worker '{name}', because its tasks keep failing there");
         ctx.log(LogLevel::Warn, text);

@@ -28,9 +28,9 @@ fn reported(harness: &LeaderHarness) -> Vec<String> {
 }
 
 #[test]
-fn a_job_leaves_one_or_two_workers_on_which_its_calls_hang_within_30_s() {
+fn a_job_leaves_up_to_three_workers_in_turn_on_which_its_calls_hang_within_30_s() {
     for work in [OUTPUT_MOUNT, LOCAL_DISK] {
-        for (parallelism, faulty) in [(1, 1), (1, 2), (3, 1), (3, 2), (3, 4)] {
+        for (parallelism, faulty) in [(1, 1), (1, 2), (1, 3), (3, 1), (3, 2), (3, 4)] {
             let mut harness = running(7, parallelism);
             hang(&mut harness, faulty, work);
             await_output(&mut harness, 30_000);
@@ -107,7 +107,7 @@ fn a_job_stays_while_it_could_not_restore_anywhere() {
 }
 
 #[test]
-fn a_job_becomes_patient_with_calls_that_are_slow_on_all_workers() {
+fn the_stall_timeout_outgrows_calls_that_are_slow_on_all_workers() {
     for (call_ms, moves) in [(8_000, 0), (20_000, 2)] {
         let mut harness = running(8, 1);
         hang(&mut harness, 8, &[Checkpoint]);
@@ -162,4 +162,66 @@ fn a_job_leaves_two_of_three_workers_without_storage_in_one_move() {
             "{outage:?}"
         );
     }
+}
+
+#[test]
+fn a_job_leaves_the_workers_that_cannot_reach_its_server() {
+    for outage in [Outage::Refuses, Outage::Hangs] {
+        for (parallelism, faulty, within_ms) in [(1, 1, 20_000), (1, 2, 40_000), (3, 2, 30_000)] {
+            let mut harness = running(6, parallelism);
+            for worker in &mut harness.workers[..faulty] {
+                worker.health.server = Some(outage);
+            }
+            await_output(&mut harness, within_ms);
+            assert!((0..faulty).all(|i| runs_without(&harness, &format!("w{i}"))));
+            assert!(last_exception(&harness).contains("it cannot connect to db:5432, while worker"));
+            assert_eq!(blocked(&harness), []);
+        }
+    }
+}
+
+#[test]
+fn a_server_that_is_down_or_slow_moves_no_job() {
+    for outage in [Some(Outage::Refuses), Some(Outage::Hangs), None] {
+        let mut harness = running(4, 2);
+        for worker in &mut harness.workers {
+            worker.health.server = outage;
+        }
+        harness.workers[0].health.is_server_slow = true;
+        harness.advance(300_000);
+        assert_eq!(
+            (harness.job().attempts, reported(&harness)),
+            (1, vec![]),
+            "{outage:?}"
+        );
+        assert_eq!(harness.workers[3].health.server_dials == 0, outage.is_none());
+    }
+}
+
+#[test]
+fn a_witness_connects_to_a_server_only_three_times_for_one_fault() {
+    let mut harness = running(2, 2);
+    harness.workers[0].health.server = Some(Outage::Refuses);
+    harness.advance(300_000);
+    assert_eq!(reported(&harness), ["w0"]);
+    assert_eq!(harness.workers[1].health.server_dials, 3);
+}
+
+#[test]
+fn a_job_leaves_a_worker_whose_uploads_fail_although_its_probes_pass() {
+    let mut harness = running(3, 1);
+    harness.workers[0].health.are_uploads_rejected = true;
+    await_output(&mut harness, 20_000);
+    assert!(last_exception(&harness).contains("its uploads fail there"));
+    assert_eq!((harness.job().attempts, blocked(&harness)), (2, vec![]));
+}
+
+#[test]
+fn a_store_that_rejects_the_uploads_of_all_workers_causes_two_moves_in_ten_minutes() {
+    let mut harness = running(8, 1);
+    for worker in &mut harness.workers {
+        worker.health.are_uploads_rejected = true;
+    }
+    harness.advance(590_000);
+    assert_eq!(harness.job().attempts, 3);
 }

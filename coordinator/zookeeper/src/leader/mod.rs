@@ -5,8 +5,11 @@
 
 mod deadlines;
 mod history;
+mod reconnects;
 mod stream;
 mod term;
+
+pub(crate) use reconnects::SessionReconnects;
 
 use crate::gateway_health::GatewayReports;
 use crate::settings::LimitSettings;
@@ -43,6 +46,7 @@ pub(crate) struct EnsembleService {
     term: watch::Sender<Option<LeaderTerm>>,
     history: watch::Sender<BatchHistory>,
     pub(crate) gateways: Arc<Mutex<GatewayReports>>,
+    pub(crate) reconnects: Arc<Mutex<SessionReconnects>>,
 }
 
 impl EnsembleService {
@@ -54,6 +58,7 @@ impl EnsembleService {
             term: watch::Sender::new(None),
             history: watch::Sender::new(BatchHistory::default()),
             gateways: Arc::default(),
+            reconnects: Arc::default(),
         })
     }
 
@@ -72,8 +77,13 @@ impl EnsembleService {
             if let Some(term) = &*self.term.borrow() {
                 term.sessions.renew_all(&tree);
             }
+            let mut before = tree.clone();
             self.history.send_replace(BatchHistory::starting_at(tree));
             while let Some(applied) = batches.recv().await {
+                let opened = applied.outcome.opened_sessions.iter();
+                let resumed = opened.filter(|id| before.session(**id).is_some()).count();
+                self.reconnects.lock().add(applied.now_ms, resumed);
+                before = applied.tree.clone();
                 if let Some(term) = &*self.term.borrow() {
                     term.sessions.follow(&applied);
                 }

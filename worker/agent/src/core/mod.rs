@@ -40,6 +40,7 @@ pub struct RegistrationState {
     pub cluster: Option<ClusterId>,
     pub epoch: LeaderEpoch,
     leaving: bool,
+    follows_silent_leader: bool,
 }
 
 impl RegistrationState {
@@ -55,6 +56,7 @@ impl RegistrationState {
                 .into(),
             leader_epoch_seen: self.epoch.0,
             leaving: self.leaving,
+            follows_silent_leader: self.follows_silent_leader,
             ..register
         }
     }
@@ -71,6 +73,8 @@ pub struct AgentCore {
     log_write: Duration,
     shutdown: Option<GracefulShutdown>,
     is_checking_takeover: bool,
+    /// The last leader was silent for `heartbeat.timeout`, and no leader has been heard since.
+    is_leader_silent: bool,
 }
 
 impl AgentCore {
@@ -85,6 +89,7 @@ impl AgentCore {
             log_write: Duration::ZERO,
             shutdown: None,
             is_checking_takeover: false,
+            is_leader_silent: false,
         };
         let search = core.search(None);
         (core, search)
@@ -152,6 +157,7 @@ impl AgentCore {
             cluster: self.cluster,
             epoch: self.attempts.fencing.epoch(),
             leaving: self.shutdown.is_some(),
+            follows_silent_leader: self.is_leader_silent,
         }
     }
 
@@ -188,6 +194,7 @@ impl AgentCore {
         }
         self.attempts.accepted("attach", epoch.0, None, None);
         self.cluster = Some(cluster);
+        self.is_leader_silent = false;
         self.contact = LeaderContact::Attached(Box::new(LeaderSession::attach(now, cluster, welcome, out)));
         out.extend(self.attempts.fencing.to_resend().cloned().map(AgentEffect::send));
         for key in self.running() {
@@ -207,6 +214,7 @@ impl AgentCore {
     fn receive(&mut self, now: Instant, body: Body, out: &mut AgentEffects) {
         if let LeaderContact::Attached(session) = &mut self.contact {
             session.heard(now, out);
+            self.is_leader_silent = false;
         }
         match body {
             Body::HeartbeatReply(reply) => {
@@ -264,10 +272,12 @@ impl AgentCore {
         };
         let silence = session.measure_silence(now);
         if silence >= timeout {
+            self.is_leader_silent = true;
             let reason = format!("{HEARTBEAT_TIMED_OUT} {} ms", timeout.as_millis());
             return self.detach(now, reason, out);
         }
         let suspect = session.begin_successor_search(silence);
+        self.is_leader_silent |= suspect.is_some();
         let heartbeat = session.heartbeat(now, attempts, is_compact);
         out.extend(suspect.map(|leader| self.search(Some(leader))));
         out.push(AgentEffect::send(WorkerBody::Heartbeat(heartbeat)));

@@ -253,8 +253,11 @@ fn a_description_goes_only_to_the_leader_that_has_asked() {
 #[test]
 fn a_silent_leader_is_left_after_the_timeout_without_the_workers_own_pause() {
     let mut agent = Harness::running();
+    let follows_silent_leader = |agent: &Harness| agent.core.registration().follows_silent_leader;
     assert_eq!(agent.time_until("Detach"), TIMEOUT);
+    assert!(follows_silent_leader(&agent));
     agent.welcome(EPOCH);
+    assert!(!follows_silent_leader(&agent));
     agent.now += Duration::from_secs(5);
     assert_eq!(agent.time_until("Detach"), TIMEOUT - INTERVAL);
 }

@@ -39,6 +39,16 @@ pub struct FakeHealth {
     pub inbound: Option<Outage>,
     pub outbound: Option<Outage>,
     pub storage: Option<Outage>,
+    /// Of its connections to the server of the job's sink, for which its checkpoints wait.
+    pub server: Option<Outage>,
+    /// That server accepts connections, and does not answer.
+    pub is_server_slow: bool,
+    /// The connections that its probes have opened to that server.
+    pub server_dials: u32,
+    /// The attempt whose checkpoint waits for that server.
+    awaits_server: Option<u64>,
+    /// Snapshot storage accepts its probes and rejects its uploads.
+    pub are_uploads_rejected: bool,
     /// Its tasks fail as soon as they start.
     pub tasks_fail: Option<TaskFault>,
     /// Its tasks do not answer checkpoints, although it has storage.
@@ -82,6 +92,7 @@ impl FakeHealth {
 
     pub(super) fn cancelled(&mut self) {
         self.dialling.clear();
+        self.awaits_server = None;
         self.upload = None;
     }
 
@@ -93,6 +104,10 @@ impl FakeHealth {
             Body::Commit(m) => (HungWork::Commit, m.attempt),
             _ => return Some(body),
         };
+        if work == HungWork::Checkpoint && (self.server.is_some() || self.is_server_slow) {
+            self.awaits_server = Some(attempt);
+            return None;
+        }
         if !self.hangs.contains(&work) {
             return Some(body);
         }
@@ -126,6 +141,16 @@ impl FakeHealth {
         error
     }
 
+    /// The next heartbeat reports it.
+    pub(super) fn fail_upload(&mut self, attempt: AttemptId) {
+        self.upload = Some(Outage::Refuses);
+        self.disk_failures.push(JobFault {
+            error: "the upload has failed".to_owned(),
+            is_upload: true,
+            ..fault_of(attempt.0)
+        });
+    }
+
     /// For a heartbeat, which comes every 200 ms.
     pub(super) fn report(&mut self, now_ms: u64) -> WorkerHealth {
         if let Some(percent) = self.busy_at_percent {
@@ -139,7 +164,14 @@ impl FakeHealth {
             hung_ms: now_ms - hung.since_ms,
             ..fault_of(hung.attempt)
         });
-        let job_faults = hung.chain(std::mem::take(&mut self.disk_failures)).collect();
+        let wait = self.awaits_server.map(|attempt| JobFault {
+            server: "db:5432".to_owned(),
+            ..fault_of(attempt)
+        });
+        let job_faults = hung
+            .chain(wait)
+            .chain(std::mem::take(&mut self.disk_failures))
+            .collect();
         let suspects_storage = self.upload.is_some() || !self.hung.is_empty();
         self.upload.take_if(|outage| *outage == Outage::Refuses);
         WorkerHealth {
@@ -210,6 +242,11 @@ impl LeaderHarness {
                 .iter()
                 .map(|peer| result(self.link_outage(i, &peer.incarnation)))
                 .collect(),
+            servers: request
+                .servers
+                .iter()
+                .map(|_| result(self.workers[i].health.server))
+                .collect(),
             cpu: (request.cpu_threads > 0).then_some(CpuProbeResult {
                 probe_millicores: millicores,
                 process_millicores: millicores,
@@ -219,11 +256,13 @@ impl LeaderHarness {
             .peers
             .iter()
             .chain(&report.storage)
+            .chain(&report.servers)
             .map(|result| result.took_ms)
             .max();
         let health = &mut self.workers[i].health;
         health.round = request.round;
         health.probes += 1;
+        health.server_dials += u32::from(!request.servers.is_empty());
         health.probed = Some((self.now_ms + took_ms.unwrap_or(500), report));
     }
 }

@@ -249,6 +249,11 @@ impl LeaderHarness {
                     });
                 }
                 worker.health.uploaded(outage);
+                let is_rejected = worker.health.are_uploads_rejected;
+                if is_rejected || outage == Some(Outage::Refuses) {
+                    worker.health.fail_upload(attempt);
+                }
+                let storage_up = storage_up && !is_rejected;
                 if outage == Some(Outage::Hangs) {
                     return;
                 }

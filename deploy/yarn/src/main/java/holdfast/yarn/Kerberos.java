@@ -98,6 +98,12 @@ final class Kerberos {
         return variables;
     }
 
+    /** Whether the master's own token ends with its maximum lifetime, as far as this node's yarn-site.xml shows. */
+    static boolean masterTokenExpires(Configuration hadoop) {
+        return UserGroupInformation.isSecurityEnabled()
+                && !hadoop.getBoolean("yarn.resourcemanager.proxy-user-privileges.enabled", false);
+    }
+
     /** Logs in if Hadoop asks for Kerberos. Call it before any other use of Hadoop, which reads krb5.conf only once. */
     void logIn(Configuration hadoop) throws IOException {
         if (krb5Conf != null) {

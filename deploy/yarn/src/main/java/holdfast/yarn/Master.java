@@ -417,6 +417,10 @@ public final class Master implements Effects {
         Container container = unlaunched.remove(box.id);
         Map<String, String> environment = Kerberos.inheritedVariables();
         environment.put(USER_VARIABLE, System.getenv(USER_VARIABLE));
+        if (Kerberos.masterTokenExpires(hadoop)) {
+            // The leader lists it among the cluster's problems.
+            environment.put("YARN_MASTER_TOKEN_EXPIRES", "true");
+        }
         Plan plan = coordinators.plan();
         if (plan != null) {
             environment.put("HOLDFAST_HIGH_AVAILABILITY__RAFT__PEERS", plan.peers(settings.rpcPort));
