@@ -3,6 +3,7 @@
 mod failover;
 mod login;
 mod open_files;
+mod read;
 #[cfg(test)]
 mod tests;
 mod threads;
@@ -23,8 +24,17 @@ use tokio::runtime::{Handle, Runtime};
 
 const NAME_NODE_PORT: u16 = 8020;
 const ATTEMPTS_KEY: &str = "dfs.client.failover.max.attempts";
+const SOCKET_TIMEOUT_KEY: &str = "dfs.client.socket-timeout";
 /// For a single NameNode. With the library's 15, each call would time out without saying that it is down or a standby.
 const SINGLE_ATTEMPTS: &str = "2";
+
+/// The clients of one store. Neither connects before it is used.
+#[derive(Clone)]
+struct HdfsClients {
+    main: Client,
+    /// Leaves a silent DataNode early; see [`read`].
+    hedging: Client,
+}
 
 /// All that a client is built from.
 #[derive(Clone, PartialEq, Eq)]
@@ -98,6 +108,16 @@ impl HdfsTarget {
             builder = builder.with_config_dir(directory.to_string_lossy());
         }
         self.login.apply(builder).build()
+    }
+
+    fn clients(&self, name_nodes: &[&str], overrides: &[(&str, &str)]) -> Result<HdfsClients, HdfsError> {
+        let timeout_ms = read::HEDGE_DELAY.as_millis().to_string();
+        let mut with_timeout = overrides.to_vec();
+        with_timeout.push((SOCKET_TIMEOUT_KEY, timeout_ms.as_str()));
+        Ok(HdfsClients {
+            main: self.client(name_nodes, overrides)?,
+            hedging: self.client(name_nodes, &with_timeout)?,
+        })
     }
 
     fn uses_kerberos(&self) -> bool {

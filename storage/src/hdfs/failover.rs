@@ -6,7 +6,7 @@
 
 use super::threads::CallThread;
 use super::write::{self, HdfsUpload};
-use super::{ATTEMPTS_KEY, HdfsTarget, OpenFiles, open_files, runtime};
+use super::{ATTEMPTS_KEY, HdfsClients, HdfsTarget, OpenFiles, open_files, runtime};
 use futures::FutureExt;
 use futures::stream::BoxStream;
 use hdfs_native::{Client, HdfsError};
@@ -29,7 +29,7 @@ const RESPONSE_TIMEOUT: Duration = Duration::from_secs(2);
 /// The files of one NameNode or nameservice.
 pub(crate) struct HdfsStore {
     pub(super) target: HdfsTarget,
-    client: Mutex<Client>,
+    clients: Mutex<HdfsClients>,
     thread: CallThread,
     /// Since the last check. An idle process sends nothing.
     is_used: AtomicBool,
@@ -37,14 +37,14 @@ pub(crate) struct HdfsStore {
 
 impl HdfsStore {
     pub(super) fn start(target: HdfsTarget) -> Result<Arc<Self>, HdfsError> {
-        let client = target.client(&target.name_nodes(), &[])?;
+        let clients = target.clients(&target.name_nodes(), &[])?;
         let store = Arc::new(Self {
             thread: match target.uses_kerberos() {
                 true => CallThread::Own,
                 false => CallThread::Callers,
             },
             target,
-            client: Mutex::new(client),
+            clients: Mutex::new(clients),
             is_used: AtomicBool::new(false),
         });
         if store.target.name_nodes().len() > 1 {
@@ -53,13 +53,13 @@ impl HdfsStore {
         Ok(store)
     }
 
-    fn client(&self) -> MutexGuard<'_, Client> {
-        self.client.lock().unwrap_or_else(PoisonError::into_inner)
+    fn clients(&self) -> MutexGuard<'_, HdfsClients> {
+        self.clients.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     fn use_client(&self) -> Client {
         self.is_used.store(true, Ordering::Relaxed);
-        self.client().clone()
+        self.clients().main.clone()
     }
 
     fn objects(&self) -> HdfsObjectStore {
@@ -72,7 +72,7 @@ impl HdfsStore {
             if !self.is_used.swap(false, Ordering::Relaxed) {
                 continue;
             }
-            let client = self.client().clone();
+            let client = self.clients().main.clone();
             tokio::select! {
                 biased;
                 _ = self.ask(client) => {}
@@ -117,14 +117,14 @@ impl HdfsStore {
         let mut ids = self.target.name_nodes();
         ids.sort_by_key(|id| *id != active);
         let random_order = format!("dfs.client.failover.random.order.{nameservice}");
-        match self.target.client(&ids, &[(random_order.as_str(), "false")]) {
-            Ok(client) => {
+        match self.target.clients(&ids, &[(random_order.as_str(), "false")]) {
+            Ok(clients) => {
                 tracing::warn!(
                     nameservice,
                     active,
                     "a NameNode is not responding; failing over to the active one"
                 );
-                *self.client() = client;
+                *self.clients() = clients;
             }
             Err(error) => {
                 tracing::warn!(nameservice, active, %error, "cannot fail over to the active NameNode")
@@ -184,7 +184,8 @@ impl ObjectStore for HdfsStore {
     /// The bytes come from DataNodes, which ask for no Kerberos ticket.
     async fn get_opts(&self, path: &Path, options: GetOptions) -> Result<GetResult> {
         let (client, path) = (self.use_client(), path.clone());
-        let call = async move { open_files::get(client, &path, options).await };
+        let (hedging, thread) = (self.clients().hedging.clone(), self.thread);
+        let call = async move { open_files::get(client, hedging, thread, &path, options).await };
         self.thread.run(call).await
     }
 

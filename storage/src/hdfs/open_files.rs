@@ -3,11 +3,17 @@
 //! A NameNode knows only roughly how long such a file is, so its length may end within a record. The library cannot read the
 //! last block at all, and its adapter panics if it is asked to.
 
+use super::read::{HedgedFile, hedged};
+use super::threads::CallThread;
+use bytes::Bytes;
+use futures::stream::BoxStream;
 use futures::{StreamExt, TryStreamExt};
+use hdfs_native::file::FileReader;
 use hdfs_native::{Client, HdfsError};
 use hdfs_native_object_store::HdfsObjectStore;
 use object_store::path::Path;
-use object_store::{Error, GetOptions, GetResult, GetResultPayload, ObjectStore, Result};
+use object_store::{Error, GetOptions, GetResult, GetResultPayload, ObjectMeta, ObjectStore, ObjectStoreExt, Result};
+use std::ops::Range;
 
 /// Block sizes are multiples of it.
 const BLOCK_UNIT_BYTES: u64 = 1 << 20;
@@ -46,7 +52,7 @@ fn has_unfinished_block(length: u64, block_bytes: u64, replicas: u32, charged_by
 }
 
 /// Reads as the adapter does, but refuses the end of a file that is being written.
-pub(super) async fn get(client: Client, path: &Path, options: GetOptions) -> Result<GetResult> {
+pub(super) async fn get(client: Client, hedging: Client, thread: CallThread, path: &Path, options: GetOptions) -> Result<GetResult> {
     let (is_head, wanted) = (options.head, options.range.clone());
     let objects = HdfsObjectStore::new(client.clone());
     let mut result = objects.get_opts(path, options.with_head(true)).await?;
@@ -69,9 +75,46 @@ pub(super) async fn get(client: Client, path: &Path, options: GetOptions) -> Res
             "the file is still being written, and can be read when its writer has closed it",
         ));
     }
-    let bytes = reader.read_range_stream(start, end - start).map_err(failed);
-    result.payload = GetResultPayload::Stream(bytes.boxed());
+    let file = OpenedHdfsFile {
+        reader,
+        hedging,
+        thread,
+        path: path.clone(),
+        version: result.meta.clone(),
+    };
+    result.payload = GetResultPayload::Stream(hedged(file, start..end));
     Ok(result)
+}
+
+struct OpenedHdfsFile {
+    reader: FileReader,
+    hedging: Client,
+    thread: CallThread,
+    path: Path,
+    version: ObjectMeta,
+}
+
+#[async_trait::async_trait]
+impl HedgedFile for OpenedHdfsFile {
+    fn stream(&self, range: Range<usize>) -> BoxStream<'static, Result<Bytes>> {
+        let bytes = self.reader.read_range_stream(range.start, range.len());
+        bytes.map_err(failed).boxed()
+    }
+
+    async fn hedge(&self, range: Range<usize>) -> Option<Bytes> {
+        let (client, path, version) = (self.hedging.clone(), self.path.clone(), self.version.clone());
+        let read = async move {
+            let reader = client.read(&format!("/{path}")).await.map_err(failed)?;
+            // After the opening, so that the reader is of this version too.
+            let objects = HdfsObjectStore::new(client);
+            if objects.head(&path).await? != version || reader.file_length() < range.end {
+                return Ok(None);
+            }
+            let bytes = reader.read_range(range.start, range.len()).await.map_err(failed)?;
+            Ok((bytes.len() == range.len()).then_some(bytes))
+        };
+        self.thread.run(read).await.ok()?
+    }
 }
 
 pub(super) fn failed(source: impl Into<Box<dyn std::error::Error + Send + Sync>>) -> Error {

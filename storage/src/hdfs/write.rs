@@ -18,13 +18,16 @@ use object_store::path::Path;
 use object_store::{Error, MultipartUpload, PutPayload, PutResult, Result, UploadPart};
 use std::collections::VecDeque;
 use std::hash::{BuildHasher, RandomState};
-use std::sync::{Arc, Mutex, OnceLock, PoisonError};
-use std::time::Duration;
+use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
+use std::time::{Duration, Instant};
 
 /// With one of three DataNodes lost, a third of the tries succeed, and all of these fail for about one file in 300,000.
 const TRIES_MAX: u32 = 32;
 /// A lost machine does not refuse connections. Further tries begin after this time, and the time for the bytes.
 const STALL_TIME: Duration = Duration::from_secs(3);
+/// The same for a while after a further try has overtaken a stalled one. A checkpoint writes several files one after the other.
+const KNOWN_STALL_TIME: Duration = Duration::from_millis(250);
+const STALL_MEMORY: Duration = Duration::from_secs(120);
 const STALL_BYTES_PER_SECOND: u64 = 4 << 20;
 const TRIES_PER_STALL: u32 = 2;
 /// An upload keeps its first bytes for further tries. The library queues less, so a pipeline that has taken them works.
@@ -32,6 +35,12 @@ const HEAD_BYTES: usize = 16 << 20;
 /// Each block gets a new pipeline, so a further try makes its blocks large enough for the file. An upload's size is not known:
 /// this is twice the default size of a sink's files.
 const UPLOAD_BLOCK_BYTES: u64 = 256 << 20;
+
+/// When a try in this process was last overtaken after [`STALL_TIME`].
+fn last_stall() -> MutexGuard<'static, Option<Instant>> {
+    static LAST_STALL: Mutex<Option<Instant>> = Mutex::new(None);
+    LAST_STALL.lock().unwrap_or_else(PoisonError::into_inner)
+}
 
 /// A file under its temporary name. Dropping it deletes the file.
 struct HdfsTemporaryFile {
@@ -98,7 +107,9 @@ impl<'a> PipelineSearch<'a> {
 
     /// Returns the first try that succeeds. A slow try is not cancelled, because all of HDFS may be slow.
     async fn run(&self) -> Result<(HdfsTemporaryFile, FileWriter), HdfsError> {
-        let stall_time = STALL_TIME + Duration::from_secs(self.size() / STALL_BYTES_PER_SECOND);
+        let expects_stall = last_stall().is_some_and(|at| at.elapsed() < STALL_MEMORY);
+        let time_for_bytes = Duration::from_millis(self.size() * 1000 / STALL_BYTES_PER_SECOND);
+        let stall_time = time_for_bytes + if expects_stall { KNOWN_STALL_TIME } else { STALL_TIME };
         let first_path = self.temporary_path();
         let mut running = FuturesUnordered::new();
         running.push(self.try_once(first_path.clone()));
@@ -110,7 +121,13 @@ impl<'a> PipelineSearch<'a> {
             };
             let further = tokio::select! {
                 Some(outcome) = running.next() => match outcome {
-                    Ok(written) => return Ok(written),
+                    Ok((file, writer)) => {
+                        // Only the long wait renews the memory, or the short one would keep itself alive.
+                        if !expects_stall && file.path != first_path && !running.is_empty() {
+                            *last_stall() = Some(Instant::now());
+                        }
+                        return Ok((file, writer));
+                    }
                     Err(error) if tries == TRIES_MAX && running.is_empty() => return Err(error),
                     Err(error) if !is_of_pipeline(&error) || self.defaults.get().is_none() => return Err(error),
                     Err(_) => 1,
