@@ -12,6 +12,8 @@
 //! <root>/<cluster>/artifacts/<sha256>.backup-<position>                              says that a backup needs it
 //! <root>/<cluster>/probe                                                             written by workers that probe their access
 //! <root>/<cluster>/probe-<coordinator>                                               the same for a coordinator
+//! <root>/<cluster>/roll-call                                                         a new namesake asks whether it is alive
+//! <root>/<cluster>/roll-call-answer                                                  its leader says so
 //! <root>/<cluster>/check/object                                                      tests a new storage, and is deleted again
 //! <root>/<cluster>/mark                                                              says that this is the cluster's storage
 //! <root>/addresses/<cluster's name>/<host>                                           where a coordinator has last started
@@ -104,6 +106,18 @@ pub fn probe(cluster: ClusterId) -> String {
 #[must_use]
 pub fn coordinator_probe(cluster: ClusterId, node: crate::NodeId) -> String {
     format!("{cluster}/probe-{node}")
+}
+
+/// The object by which a new cluster with the same name asks whether this one is alive.
+#[must_use]
+pub fn roll_call(cluster: ClusterId) -> String {
+    format!("{cluster}/roll-call")
+}
+
+/// The leader's answer to a [`roll_call`].
+#[must_use]
+pub fn roll_call_answer(cluster: ClusterId) -> String {
+    format!("{cluster}/roll-call-answer")
 }
 
 /// The backups that the leader stores.

@@ -12,6 +12,7 @@ use crate::leader::ports::{Snapshots, TcpDialer};
 use crate::leader::warm_plans::warm_plans;
 use crate::live::LiveView;
 use crate::recovery::lost_clusters::check_new_cluster;
+use crate::recovery::namesakes::answer_roll_calls;
 use crate::recovery::periodic_backup::{self, BackupSettings};
 use crate::recovery::stale_log::{StaleLogCheck, earlier_verdict};
 use crate::results::ResultRelay;
@@ -216,6 +217,7 @@ async fn run_until(
         never = watch_storage(&snapshots, &handle) => match never {},
         never = check_new_cluster(checked_storage, &handle, clock.clone(), check_failure) => match never {},
         never = known_hosts => match never {},
+        never = answer_roll_calls(snapshots.as_ref(), &handle) => match never {},
         never = warm_plans(&handle, &planner) => match never {},
         never = watch_clock(&handle, clock, incarnation) => match never {},
     };

@@ -131,7 +131,7 @@ async fn find_lost(store: &dyn Snapshots, own: &ClusterIdentity) -> Result<Clust
     let mut namesakes: Vec<&LostClusterCandidate> =
         candidates.iter().filter(|other| other.name == own.name).collect();
     if namesakes.len() > 1 {
-        namesakes.retain(|other| other.has_live_job);
+        namesakes.retain(|other| other.live_job.is_some());
     }
     if let [only] = namesakes[..] {
         return Ok(only.id);
@@ -143,7 +143,7 @@ async fn find_lost(store: &dyn Snapshots, own: &ClusterIdentity) -> Result<Clust
         )));
     }
     let describe = |other: &LostClusterCandidate| {
-        let jobs = if other.has_live_job {
+        let jobs = if other.live_job.is_some() {
             "has running jobs"
         } else {
             "has no running jobs"
@@ -206,7 +206,7 @@ pub(super) fn problem(api: &Api, state: &holdfast_machine::State) -> Option<Prob
         RecoveryWait::For(lost) => (
             format!(
                 "this cluster is new, and snapshot storage has running jobs or backups of cluster {lost} with the same name; it \
-                 refuses keys and ZooKeeper clients until it is recovered"
+                 refuses keys and ZooKeeper clients until it is recovered, or until that cluster shows that it is alive"
             ),
             recovery_wait::ADVICE,
         ),

@@ -22,8 +22,9 @@ pub(crate) struct LostClusterCandidate {
     pub(crate) id: ClusterId,
     /// Empty if it has only corrupt backups.
     pub(crate) name: String,
-    pub(crate) has_live_job: bool,
-    has_backup: bool,
+    /// One of its jobs that have not ended.
+    pub(crate) live_job: Option<JobId>,
+    pub(super) has_backup: bool,
 }
 
 /// Whether snapshot storage is that of a cluster. A lost cluster cannot restore a marker that has expired, so this does.
@@ -68,15 +69,15 @@ async fn candidate(
         .collect();
     newest.sort_by_key(|(_, position)| std::cmp::Reverse(*position));
     let mut name = None;
-    let mut has_live_job = false;
+    let mut live_job = None;
     for (job, position) in newest {
         let record = match records::read(store, id, job, position).await {
             Err(StorageError::NotFound(_) | StorageError::Damaged { .. }) => continue,
             record => record?,
         };
-        has_live_job = !record.job.status.is_terminal();
+        live_job = (!record.job.status.is_terminal()).then_some(job);
         let is_other = !is_wanted(name.get_or_insert(record.cluster_name).as_str());
-        if has_live_job || is_other {
+        if live_job.is_some() || is_other {
             break;
         }
     }
@@ -94,19 +95,21 @@ async fn candidate(
         .map(|name| LostClusterCandidate {
             id,
             name,
-            has_live_job,
+            live_job,
             has_backup,
         }))
 }
 
-/// A namesake with something to lose: running jobs, or a backup of catalogs, keys and znodes.
+/// The namesakes with something to lose: running jobs, or a backup of catalogs, keys and znodes.
+pub(super) async fn namesakes(store: &dyn Snapshots, own: &ClusterIdentity) -> Result<Vec<LostClusterCandidate>, StorageError> {
+    let mut found = find(store, own.id, Some(own.name.as_str())).await?;
+    found.retain(|other| other.live_job.is_some() || other.has_backup);
+    Ok(found)
+}
+
 async fn awaited(store: &dyn Snapshots, own: &ClusterIdentity) -> Result<Option<ClusterId>, StorageError> {
-    let mut namesakes = find(store, own.id, Some(own.name.as_str())).await?;
-    namesakes.retain(|other| other.has_live_job || other.has_backup);
-    Ok(namesakes
-        .iter()
-        .max_by_key(|other| other.has_live_job)
-        .map(|other| other.id))
+    let found = namesakes(store, own).await?;
+    Ok(found.iter().max_by_key(|other| other.live_job.is_some()).map(|other| other.id))
 }
 
 /// Has the first leader of a new cluster log whether it waits. It never does without `store`. `failure` gets the reason while
@@ -158,5 +161,8 @@ pub(crate) async fn check_new_cluster(
         failures = failures.saturating_add(1);
     }
     failure.send_replace(None);
+    if let Some(store) = store {
+        super::namesakes::end_needless_wait(store, log, &clock).await;
+    }
     std::future::pending().await
 }

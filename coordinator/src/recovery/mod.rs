@@ -7,6 +7,7 @@
 pub(crate) mod backups;
 pub(crate) mod lost_clusters;
 pub(crate) mod markers;
+pub(crate) mod namesakes;
 pub(crate) mod periodic_backup;
 pub(crate) mod rebuild;
 pub(crate) mod records;
