@@ -23,6 +23,7 @@ use holdfast_dataflow::graph::TableSpec;
 use holdfast_dataflow::ineffective_options::IneffectiveOption;
 use holdfast_dataflow::rejection::{Rejections, RowOrigins};
 use holdfast_dataflow::resnapshot::{TruncateContext, TruncateSinks, WrittenRows};
+use holdfast_dataflow::table_reload::TableReload;
 use std::io::Read;
 use std::sync::Arc;
 use std::time::Duration;
@@ -300,7 +301,13 @@ struct Deferred<T> {
 
 impl<T> Deferred<T> {
     fn run<R>(&self, work: impl FnOnce(&TableSpec) -> ConnectorResult<R>) -> ConnectorResult<Redacting<R>> {
-        let (table, resolved) = ResolvedValues::table(&self.table)?;
+        let (mut table, resolved) = ResolvedValues::table(&self.table)?;
+        if self.table.options.values().any(|value| value.contains("${file:")) {
+            let written = self.table.clone();
+            table.reload = Some(TableReload::new(move || {
+                Some(ResolvedValues::table(&written).ok()?.0)
+            }));
+        }
         Ok(Redacting {
             inner: resolved.redact(work(&table))?,
             resolved: Arc::new(resolved),

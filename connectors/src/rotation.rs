@@ -1,12 +1,16 @@
 //! Restarts a blocked sink when a file that its options refer to has changed.
 //!
 //! Every attempt, dry run and commit reads `${file:…}` anew, and a refused login ends them, so they follow a rotated secret by
-//! themselves. Only a blocked sink would keep trying the old one.
+//! themselves. Only a blocked sink would keep trying the old one, unless its connector reloads the login
+//! ([`holdfast_dataflow::table_reload`]).
 
 use holdfast_dataflow::connector::{ConnectorError, SinkContext};
 use holdfast_dataflow::rejection::{BLOCKED_RETRY_INTERVAL, RecordOrigin};
 use holdfast_runtime::io_pool;
 use std::sync::{Arc, OnceLock};
+
+/// Looks in a row that find the sink blocked and a file changed. Meanwhile a sink that reloads its login has tried the new one.
+const LOOKS_BEFORE_RESTART: u32 = 3;
 
 /// Watches the files of one writer. The default watches nothing.
 #[derive(Default)]
@@ -25,14 +29,18 @@ impl SecretWatch {
         let (rejections, wake) = (Arc::clone(&context.rejections), context.wake.clone());
         let changed_option = Arc::new(changed_option);
         io_pool::spawn(move || async move {
+            let mut looks = 0;
             loop {
                 tokio::time::sleep(BLOCKED_RETRY_INTERVAL).await;
                 let Some(failure) = failure.upgrade() else { return };
                 let Some((RecordOrigin::Table, reason)) = rejections.blocked_on() else {
+                    looks = 0;
                     continue;
                 };
                 let check = Arc::clone(&changed_option);
-                if let Ok(Some(key)) = holdfast_runtime::blocking(move || check()).await {
+                let changed = holdfast_runtime::blocking(move || check()).await.ok().flatten();
+                looks = if changed.is_some() { looks + 1 } else { 0 };
+                if let Some(key) = changed.filter(|_| looks >= LOOKS_BEFORE_RESTART) {
                     failure.get_or_init(|| {
                         ConnectorError::io(format!(
                             "table '{table}': the file in option '{key}' has changed, so the job restarts with its new \

@@ -136,6 +136,8 @@ pub struct TableSpec {
     pub resnapshot: ResnapshotEffect,
     /// For the format of a source that may apply truncate events. The connector registry sets it, and no plan has it.
     pub truncate_events: Option<Arc<crate::truncate_events::TruncateEvents>>,
+    /// Set if an option refers to a file. The connector registry sets it, and no plan has it.
+    pub reload: Option<crate::table_reload::TableReload>,
     /// For a source: the result depends on the order of its rows, so a file must not be read in parallel segments.
     pub needs_order: bool,
     /// For a source: its job is a query that any failure ends, so its server need not keep anything for a later attempt.
@@ -200,6 +202,7 @@ impl Default for TableSpec {
             snapshots: SnapshotSupport::None,
             resnapshot: ResnapshotEffect::Duplicates,
             truncate_events: None,
+            reload: None,
             partitioned_by: Vec::new(),
             partition_filter: None,
             metadata: BTreeMap::new(),

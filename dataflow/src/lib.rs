@@ -25,6 +25,7 @@ pub mod replay;
 pub mod resnapshot;
 pub mod retractions;
 pub mod rows;
+pub mod table_reload;
 pub mod text;
 pub mod truncate_events;
 pub mod udf;

@@ -3,6 +3,8 @@
 use super::login::SearchLogin;
 use bytes::Bytes;
 use holdfast_aws::{AwsError, AwsIdentity};
+use holdfast_dataflow::options::Options;
+use holdfast_dataflow::table_reload::TableReload;
 use holdfast_runtime::external_http::{HttpSetupError, client_builder, failure_reason};
 use holdfast_runtime::servers::calling;
 use holdfast_runtime::tls::{self, ClientTls, ClientTlsError, ServerCheck};
@@ -62,6 +64,7 @@ const DISK_BLOCK: &str = "FORBIDDEN/12/";
 pub(super) struct BulkEndpoint {
     pub urls: Vec<Url>,
     pub login: SearchLogin,
+    pub reload: Option<TableReload>,
     pub tls: ClientTls,
     pub allows_insecure: bool,
     pub connect_timeout: Duration,
@@ -209,6 +212,8 @@ pub(super) struct BulkClient<'a> {
     has_timed_out: bool,
     /// Whether the next request reads the TLS stores again, because a renewed certificate may mend the last failure.
     reloads_tls: bool,
+    /// Replaces the endpoint's login after a rotation.
+    rotated_login: Option<SearchLogin>,
 }
 
 impl BulkEndpoint {
@@ -241,6 +246,7 @@ impl<'a> BulkClient<'a> {
             host: subtask as usize % endpoint.urls.len(),
             has_timed_out: false,
             reloads_tls: false,
+            rotated_login: None,
         })
     }
 
@@ -273,8 +279,12 @@ impl<'a> BulkClient<'a> {
             self.http = http;
         }
         loop {
-            let request = request(&self.http, &self.endpoint.urls[self.host]);
-            let result = self.call_once(request).await;
+            let first = request(&self.http, &self.endpoint.urls[self.host]);
+            let mut result = self.call_once(first).await;
+            if matches!(result, Err(BulkError::Refused(_))) && self.reload_login().await {
+                let again = request(&self.http, &self.endpoint.urls[self.host]);
+                result = self.call_once(again).await;
+            }
             self.reloads_tls = result.is_err() && self.endpoint.has_tls();
             if !matches!(result, Err(BulkError::Unavailable(_))) {
                 return result;
@@ -285,6 +295,25 @@ impl<'a> BulkClient<'a> {
                 return result;
             }
         }
+    }
+
+    fn login(&self) -> &SearchLogin {
+        self.rotated_login.as_ref().unwrap_or(&self.endpoint.login)
+    }
+
+    /// Reads the login's files again, and returns whether they have another password or API key.
+    async fn reload_login(&mut self) -> bool {
+        let Some(reload) = self.endpoint.reload.clone() else {
+            return false;
+        };
+        let Ok(Some(table)) = holdfast_runtime::blocking(move || reload.current()).await else {
+            return false;
+        };
+        match SearchLogin::new(&Options::with_prefix(&table, "")) {
+            Ok(login) if login.replaces(self.login()) => self.rotated_login = Some(login),
+            _ => return false,
+        }
+        true
     }
 
     async fn call_once(&mut self, request: RequestBuilder) -> Result<(StatusCode, Vec<u8>), BulkError> {
@@ -332,7 +361,7 @@ impl<'a> BulkClient<'a> {
         &self,
         request: RequestBuilder,
     ) -> Result<(RequestBuilder, Option<Arc<AwsIdentity>>), BulkError> {
-        Ok(match &self.endpoint.login {
+        Ok(match self.login() {
             SearchLogin::Anonymous => (request, None),
             SearchLogin::Basic { username, password } => (request.basic_auth(username, Some(password)), None),
             SearchLogin::ApiKey(value) => (request.header(AUTHORIZATION, value.clone()), None),
@@ -361,7 +390,7 @@ impl<'a> BulkClient<'a> {
             (Some(signer), None) => signer.keys.explain_refusal(&describe(status, &body["error"])),
             (None, _) => describe(status, &body["error"]),
         };
-        BulkError::Refused(format!("{reason}; {}", self.endpoint.login.advice()))
+        BulkError::Refused(format!("{reason}; {}", self.login().advice()))
     }
 
     /// Sends a body of so many actions, and returns one item for each.

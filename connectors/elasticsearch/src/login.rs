@@ -48,6 +48,21 @@ impl SearchLogin {
         }
     }
 
+    /// Whether this is a rotated password or API key.
+    pub(super) fn replaces(&self, earlier: &Self) -> bool {
+        match (self, earlier) {
+            (
+                Self::Basic { username, password },
+                Self::Basic {
+                    username: user,
+                    password: secret,
+                },
+            ) => username != user || password != secret,
+            (Self::ApiKey(key), Self::ApiKey(old)) => key != old,
+            _ => false,
+        }
+    }
+
     /// What to do when the server refuses this login.
     pub(super) fn advice(&self) -> String {
         match self {

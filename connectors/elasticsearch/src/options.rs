@@ -198,6 +198,7 @@ fn endpoint(options: &Options<'_>) -> Result<BulkEndpoint, ConnectorError> {
     Ok(BulkEndpoint {
         urls,
         login,
+        reload: options.table().reload.clone(),
         tls: client_tls(options),
         allows_insecure: options.flag("allow-insecure")?,
         connect_timeout: timeout("connection.timeout", CONNECT_TIMEOUT)?,

@@ -44,6 +44,13 @@ impl JdbcTable {
                 ConnectorError::definition(format!("table '{}': option 'url' {reason}", spec.name))
                     .caused_by(reason)
             })?;
+        if let Some(reload) = spec.reload.clone() {
+            database.reload_login_with(move || {
+                let table = reload.current()?;
+                let text = |key: &str| table.options.get(key).map(String::as_str);
+                DatabaseUrl::parse(text("url")?, text("username"), text("password")).ok()
+            });
+        }
         let key = "connection.max-retry-timeout";
         database.reconnect_timeout = options.value(key)?.unwrap_or(database.reconnect_timeout);
         if database.reconnect_timeout < Duration::from_secs(1) {

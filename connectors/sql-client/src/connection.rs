@@ -32,9 +32,33 @@ fn is_unanswered(error: &Error) -> bool {
     error.kind == JdbcErrorKind::Transient
 }
 
+/// The table with the login that its files have now, if that is another one.
+async fn with_rotated_login(table: &TableDefinition) -> Option<TableDefinition> {
+    let reload = table.database.reload.clone()?;
+    let current = holdfast_runtime::blocking(move || reload()).await.ok()??;
+    if current.user == table.database.user && current.password == table.database.password {
+        return None;
+    }
+    let mut rotated = table.clone();
+    rotated.database.user = current.user;
+    rotated.database.password = current.password;
+    Some(rotated)
+}
+
 impl SqlConnection {
     /// Connects to the first host that answers. PostgreSQL shows `label` in its list of connections.
     pub(crate) async fn open(table: &TableDefinition, label: &str) -> Result<Self, Error> {
+        let Some(rotated) = with_rotated_login(table).await else {
+            return Self::log_in(table, label).await;
+        };
+        match Box::pin(Self::log_in(&rotated, label)).await {
+            // The server may not know the new password yet.
+            Err(error) if error.kind.is_permanent() => Self::log_in(table, label).await.map_err(|_| error),
+            result => result,
+        }
+    }
+
+    async fn log_in(table: &TableDefinition, label: &str) -> Result<Self, Error> {
         let database = &table.database;
         let mut result = Err(Error::new(JdbcErrorKind::Refused, "the URL names no host"));
         for (host, port) in &database.hosts {

@@ -5,7 +5,11 @@
 use crate::SqlDialect;
 use crate::tls::{Mode, TlsSettings};
 use std::collections::BTreeMap;
+use std::sync::Arc;
 use std::time::Duration;
+
+/// Reads the URL and the login again, and may block.
+pub(crate) type UrlReload = Arc<dyn Fn() -> Option<DatabaseUrl> + Send + Sync>;
 
 /// Where a database is and how to log in. It has no `Debug`, since it holds the password.
 #[derive(Clone)]
@@ -19,6 +23,7 @@ pub struct DatabaseUrl {
     pub(crate) name: Option<String>,
     pub(crate) user: Option<String>,
     pub(crate) password: Option<String>,
+    pub(crate) reload: Option<UrlReload>,
     pub(crate) tls: TlsSettings,
     pub(crate) connect_timeout: Duration,
     pub(crate) socket_timeout: Option<Duration>,
@@ -243,6 +248,7 @@ impl DatabaseUrl {
             name: decoded(name),
             user: choose(user, "user", login_user),
             password: choose(password, "password", login_password),
+            reload: None,
             tls: parameters.tls(scheme)?,
             connect_timeout: parameters
                 .timeout("connectTimeout", dialect)?
@@ -290,6 +296,11 @@ impl DatabaseUrl {
         };
         names.retain(|name| self.parameters.text(name).is_some_and(|path| !path.is_empty()));
         names
+    }
+
+    /// Has each new connection of a table try the user and the password of the URL that `reload` returns first. It may block.
+    pub fn reload_login_with(&mut self, reload: impl Fn() -> Option<Self> + Send + Sync + 'static) {
+        self.reload = Some(Arc::new(reload));
     }
 
     /// Sets how long connecting and logging in may take.

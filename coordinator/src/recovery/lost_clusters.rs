@@ -101,7 +101,10 @@ async fn candidate(
 }
 
 /// The namesakes with something to lose: running jobs, or a backup of catalogs, keys and znodes.
-pub(super) async fn namesakes(store: &dyn Snapshots, own: &ClusterIdentity) -> Result<Vec<LostClusterCandidate>, StorageError> {
+pub(super) async fn namesakes(
+    store: &dyn Snapshots,
+    own: &ClusterIdentity,
+) -> Result<Vec<LostClusterCandidate>, StorageError> {
     let mut found = find(store, own.id, Some(own.name.as_str())).await?;
     found.retain(|other| other.live_job.is_some() || other.has_backup);
     Ok(found)
@@ -109,7 +112,10 @@ pub(super) async fn namesakes(store: &dyn Snapshots, own: &ClusterIdentity) -> R
 
 async fn awaited(store: &dyn Snapshots, own: &ClusterIdentity) -> Result<Option<ClusterId>, StorageError> {
     let found = namesakes(store, own).await?;
-    Ok(found.iter().max_by_key(|other| other.live_job.is_some()).map(|other| other.id))
+    Ok(found
+        .iter()
+        .max_by_key(|other| other.live_job.is_some())
+        .map(|other| other.id))
 }
 
 /// Has the first leader of a new cluster log whether it waits. It never does without `store`. `failure` gets the reason while

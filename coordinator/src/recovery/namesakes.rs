@@ -43,7 +43,9 @@ pub(crate) async fn answer_roll_calls(store: &dyn Snapshots, log: &dyn Replicate
 }
 
 async fn answer(store: &dyn Snapshots, cluster: ClusterId) -> Result<(), StorageError> {
-    store.put_new(&layout::roll_call_answer(cluster), Bytes::from_static(ANSWER)).await?;
+    store
+        .put_new(&layout::roll_call_answer(cluster), Bytes::from_static(ANSWER))
+        .await?;
     store.delete(vec![layout::roll_call(cluster)]).await
 }
 
@@ -59,7 +61,9 @@ impl NamesakeWatch {
     async fn begin(store: &dyn Snapshots, namesake: LostClusterCandidate) -> Result<Self, StorageError> {
         // An earlier answer says nothing about now.
         store.delete(vec![layout::roll_call_answer(namesake.id)]).await?;
-        store.put_new(&layout::roll_call(namesake.id), Bytes::from_static(ROLL_CALL)).await?;
+        store
+            .put_new(&layout::roll_call(namesake.id), Bytes::from_static(ROLL_CALL))
+            .await?;
         Ok(Self {
             namesake,
             checkpoint: None,
@@ -74,7 +78,9 @@ impl NamesakeWatch {
         }
         if let Some(job) = self.namesake.live_job {
             let paths = store.list(&layout::job_prefix(cluster, job)).await?;
-            let parsed = paths.iter().filter_map(|path| layout::parse_checkpoint_path(cluster, job, path));
+            let parsed = paths
+                .iter()
+                .filter_map(|path| layout::parse_checkpoint_path(cluster, job, path));
             let newest = parsed.map(|(checkpoint, _)| checkpoint).max();
             self.new_checkpoints += u32::from(self.checkpoint.is_some() && newest > self.checkpoint);
             self.checkpoint = self.checkpoint.max(newest);
@@ -129,7 +135,9 @@ pub(super) async fn end_needless_wait(store: &dyn Snapshots, log: &dyn Replicate
                     let _ = propose_until_answered(log, clock, Command::EndRecoveryWait).await;
                 }
                 Ok(false) => {}
-                Err(error) => tracing::warn!(%error, "failed to find out whether the cluster with this name is alive; retrying"),
+                Err(error) => {
+                    tracing::warn!(%error, "failed to find out whether the cluster with this name is alive; retrying")
+                }
             }
         }
         tokio::time::sleep(ANSWER_INTERVAL).await;
@@ -173,7 +181,10 @@ mod tests {
         let mut second = watch(store).await;
         for (checkpoint, is_alive) in [(7, false), (7, false), (8, false), (8, false), (9, true)] {
             let manifest = layout::manifest(CLUSTER, JOB, CheckpointId(checkpoint), AttemptId(1));
-            store.put_new(&manifest, Bytes::from_static(b"manifest")).await.unwrap();
+            store
+                .put_new(&manifest, Bytes::from_static(b"manifest"))
+                .await
+                .unwrap();
             assert_eq!(second.is_alive(store).await.unwrap(), is_alive, "{checkpoint}");
         }
     }

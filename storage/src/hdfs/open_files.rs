@@ -12,7 +12,9 @@ use hdfs_native::file::FileReader;
 use hdfs_native::{Client, HdfsError};
 use hdfs_native_object_store::HdfsObjectStore;
 use object_store::path::Path;
-use object_store::{Error, GetOptions, GetResult, GetResultPayload, ObjectMeta, ObjectStore, ObjectStoreExt, Result};
+use object_store::{
+    Error, GetOptions, GetResult, GetResultPayload, ObjectMeta, ObjectStore, ObjectStoreExt, Result,
+};
 use std::ops::Range;
 
 /// Block sizes are multiples of it.

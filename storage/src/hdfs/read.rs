@@ -27,7 +27,10 @@ pub(super) trait HedgedFile: Send + Sync + 'static {
 }
 
 /// The bytes of a range. Only the errors of [`HedgedFile::stream`] count.
-pub(super) fn hedged<F: HedgedFile>(file: F, range: Range<usize>) -> BoxStream<'static, object_store::Result<Bytes>> {
+pub(super) fn hedged<F: HedgedFile>(
+    file: F,
+    range: Range<usize>,
+) -> BoxStream<'static, object_store::Result<Bytes>> {
     let (file, end) = (Arc::new(file), range.end);
     let start = (range.start, file.stream(range));
     let chunks = futures::stream::try_unfold(start, move |(offset, stream)| {
@@ -49,7 +52,8 @@ async fn next_chunk<F: HedgedFile>(
     }
     let hedge = async {
         tokio::time::sleep(HEDGE_DELAY).await;
-        file.hedge(rest.start..rest.end.min(rest.start + HEDGE_BYTES_MAX)).await
+        file.hedge(rest.start..rest.end.min(rest.start + HEDGE_BYTES_MAX))
+            .await
     };
     let (chunk, is_hedged) = tokio::select! {
         biased;

@@ -109,7 +109,12 @@ impl<'a> PipelineSearch<'a> {
     async fn run(&self) -> Result<(HdfsTemporaryFile, FileWriter), HdfsError> {
         let expects_stall = last_stall().is_some_and(|at| at.elapsed() < STALL_MEMORY);
         let time_for_bytes = Duration::from_millis(self.size() * 1000 / STALL_BYTES_PER_SECOND);
-        let stall_time = time_for_bytes + if expects_stall { KNOWN_STALL_TIME } else { STALL_TIME };
+        let stall_time = time_for_bytes
+            + if expects_stall {
+                KNOWN_STALL_TIME
+            } else {
+                STALL_TIME
+            };
         let first_path = self.temporary_path();
         let mut running = FuturesUnordered::new();
         running.push(self.try_once(first_path.clone()));

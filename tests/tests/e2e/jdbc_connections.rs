@@ -22,6 +22,7 @@ fn jdbc_connections_suit_deployed_servers() -> Result<()> {
             a_pooler_sees_no_session_state,
             a_scan_outlasts_the_statement_timeout,
             a_user_needs_few_privileges,
+            a_rotated_password_is_read_again,
             statements_fit_the_packet_limit,
             plain_openssl_certificates_are_verified,
         ],
@@ -105,6 +106,36 @@ fn a_user_needs_few_privileges(server: &mut Server) -> Result<()> {
     refused(put(&mut writer(&login("wrong"))?, &[]), &["check 'username'"]);
     server.sql("REVOKE INSERT ON items FROM clerk")?;
     refused(put(&mut clerk, &[(2, "a")]), &["grant the privilege"]);
+    Ok(())
+}
+
+fn a_rotated_password_is_read_again(server: &mut Server) -> Result<()> {
+    server.as_root(server.either(
+        "CREATE USER rota PASSWORD 'first'",
+        "CREATE USER rota IDENTIFIED BY 'first'",
+    ))?;
+    server.sql("GRANT SELECT, INSERT, UPDATE ON items TO rota")?;
+    let file = tempfile::NamedTempFile::new()?;
+    let reference = format!("${{file:{}}}", file.path().display());
+    let spec = table(server, &[("username", "rota"), ("password", reference.as_str())]);
+    std::fs::write(file.path(), "first")?;
+    let mut sink = writer(&spec)?;
+    put(&mut sink, &[(1, "a")])?;
+    let sessions = server.either(
+        "SELECT pg_terminate_backend(pid, 10000) FROM pg_stat_activity WHERE usename = 'rota'",
+        "KILL USER rota",
+    );
+    // The file is ahead of the server.
+    std::fs::write(file.path(), "second")?;
+    server.as_root(sessions)?;
+    put(&mut sink, &[(1, "b")])?;
+    server.as_root(server.either(
+        "ALTER USER rota PASSWORD 'second'",
+        "ALTER USER rota IDENTIFIED BY 'second'",
+    ))?;
+    server.as_root(sessions)?;
+    put(&mut sink, &[(1, "c")])?;
+    assert_eq!(server.sql("SELECT word FROM items WHERE id = 1")?, "c");
     Ok(())
 }
 

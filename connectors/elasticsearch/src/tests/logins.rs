@@ -5,6 +5,8 @@ use super::requests::TestWriter;
 use super::table;
 use crate::options::ElasticsearchTable;
 use arrow::datatypes::DataType;
+use holdfast_base::factory::ConnectorFactory as _;
+use holdfast_dataflow::table_reload::TableReload;
 
 const SIGNED: [(&str, &str); 5] = [
     ("aws.service", "es"),
@@ -29,6 +31,22 @@ fn an_api_key_is_sent_encoded_and_is_in_no_error() {
         let head = &server.requests()[0].head;
         assert!(head.contains("authorization: ApiKey aWQ6c2VzYW1l\r\n"), "{head}");
     }
+}
+
+#[test]
+fn a_refused_request_is_repeated_with_a_rotated_key() {
+    let refusal = MockReply::Whole(401, r#"{"error":{"type":"security_exception"}}"#);
+    let server = MockSearchServer::start([refusal, MockReply::Items(vec![(200, "")])], None);
+    let (url, columns) = (server.url(), [("k", DataType::Utf8), ("v", DataType::Utf8)]);
+    let with_key = |key: &str| table(&[("hosts", url.as_str()), ("api-key", key)], &columns, 1);
+    let (mut spec, rotated) = (with_key("id:old"), with_key("id:sesame"));
+    spec.reload = Some(TableReload::new(move || Some(rotated.clone())));
+    let context = holdfast_base::testing::sink_context();
+    let sink = crate::ELASTICSEARCH_7.sink(&spec, &Default::default()).unwrap();
+    let writer = sink.writer(context.clone()).unwrap();
+    TestWriter { writer, context }.write("+1=a").checkpoint().unwrap();
+    let head = &server.requests()[1].head;
+    assert!(head.contains("authorization: ApiKey aWQ6c2VzYW1l\r\n"), "{head}");
 }
 
 #[test]
