@@ -54,7 +54,13 @@ fn has_unfinished_block(length: u64, block_bytes: u64, replicas: u32, charged_by
 }
 
 /// Reads as the adapter does, but refuses the end of a file that is being written.
-pub(super) async fn get(client: Client, hedging: Client, thread: CallThread, path: &Path, options: GetOptions) -> Result<GetResult> {
+pub(super) async fn get(
+    client: Client,
+    hedging: Client,
+    thread: CallThread,
+    path: &Path,
+    options: GetOptions,
+) -> Result<GetResult> {
     let (is_head, wanted) = (options.head, options.range.clone());
     let objects = HdfsObjectStore::new(client.clone());
     let mut result = objects.get_opts(path, options.with_head(true)).await?;
@@ -112,7 +118,10 @@ impl HedgedFile for OpenedHdfsFile {
             if objects.head(&path).await? != version || reader.file_length() < range.end {
                 return Ok(None);
             }
-            let bytes = reader.read_range(range.start, range.len()).await.map_err(failed)?;
+            let bytes = reader
+                .read_range(range.start, range.len())
+                .await
+                .map_err(failed)?;
             Ok((bytes.len() == range.len()).then_some(bytes))
         };
         self.thread.run(read).await.ok()?

@@ -220,6 +220,21 @@ pub(crate) fn skip_past_known(name: PartName, text: &str, restored: Option<Check
     is_known.then(|| format!("{}{:08}", &text[..=last_of_sink], restored.0 + 1))
 }
 
+/// For a visible file of any job: a path that sorts by the time of writing, if numbers sort by their value. The name itself does
+/// not, because a restore changes its job and an update its sink. Attempts grow over all jobs of a cluster.
+pub(crate) fn chronological(path: &str) -> Option<String> {
+    let (folder, name) = split_folder(path);
+    let rest = name.strip_prefix("part-")?;
+    let job = rest.split('-').next().filter(|job| job.len() == 16)?;
+    let [checkpoint, attempt, subtask, n, ..] = fields(rest, job)?[..] else {
+        return None;
+    };
+    let (attempt, checkpoint) = number(attempt).zip(number(checkpoint))?;
+    Some(format!(
+        "{folder}part-{attempt}-{checkpoint}-{subtask}-{n}-{name}"
+    ))
+}
+
 /// What follows job and sink.
 fn fields<'n>(rest: &'n str, job: &str) -> Option<Vec<&'n str>> {
     let mut parts = rest.split('-');

@@ -8,6 +8,8 @@
 //! .waiting-<job>-<sink>/folder_<hash>_<due>                         the name of a partition without a success file
 //! .waiting-<job>-<sink>/reached_<checkpoint>_<subtask>_<time>       a report that came without those of other subtasks
 //! ```
+//!
+//! An update changes the sink's uid, and a restore the job. So the writers' state keeps the directory's first name.
 
 use super::commit_trigger::CommitTrigger;
 use super::names::{short_job, short_uid};
@@ -15,11 +17,12 @@ use super::object::wait;
 use super::rolling::{self, RollingSink};
 use arrow::record_batch::RecordBatch;
 use futures::{FutureExt as _, TryStreamExt as _, future::BoxFuture, future::try_join_all};
+use holdfast_common::features::CONNECTOR_IDENTITY;
 use holdfast_common::limits::STORAGE_DEADLINE;
 use holdfast_common::{AttemptId, CheckpointId, JobId};
 use holdfast_dataflow::connector::{
     CommitScope, Committable, ConnectorError, PrepareJob, Readiness, RowKind, Sink, SinkContext,
-    SinkProperties, SinkWriter,
+    SinkProperties, SinkState, SinkWriter,
 };
 use holdfast_storage::object_store::path::Path as ObjectPath;
 use holdfast_storage::object_store::{self, ObjectStore, ObjectStoreExt as _};
@@ -31,6 +34,8 @@ use std::time::Duration;
 
 /// What a report begins with, version included. Records of files begin with a brace.
 const REPORT: &[u8] = b"report 1 ";
+/// What the hidden directory's name begins with.
+const WAITING: &str = ".waiting-";
 /// Calls to a store at a time.
 const CONCURRENT_REQUESTS: usize = 32;
 
@@ -62,6 +67,7 @@ impl Sink for PartitionCommitSink {
         Ok(Box::new(ReportingWriter {
             files: self.files.writer(context.clone())?,
             rule: self.rule.clone(),
+            waiting: waiting_folder(&context),
             context,
             watermark_ms: i64::MIN,
         }))
@@ -124,7 +130,21 @@ fn wrong_record(error: serde_json::Error) -> ConnectorError {
     ConnectorError::conflict(format!("invalid committable of partitions: {error}")).caused_by(error)
 }
 
+/// The hidden directory that the restored state names, or else a new one.
+fn waiting_folder(context: &SinkContext) -> String {
+    let states = context
+        .restored
+        .iter()
+        .flat_map(|restored| restored.states.iter());
+    let mut names = states.filter_map(|state| std::str::from_utf8(state).ok());
+    match names.find(|name| name.starts_with(WAITING)) {
+        Some(name) => name.to_owned(),
+        None => format!("{WAITING}{}-{}", short_job(context.job), short_uid(&context.uid)),
+    }
+}
+
 struct ReportingWriter {
+    waiting: String,
     files: Box<dyn SinkWriter>,
     rule: Arc<CommitTrigger>,
     context: SinkContext,
@@ -157,16 +177,18 @@ impl SinkWriter for ReportingWriter {
         self.files.write_changelog(rows, kinds)
     }
 
+    fn state(&self) -> Option<SinkState> {
+        let name = self.waiting.clone();
+        (self.context.feature_level >= CONNECTOR_IDENTITY)
+            .then(|| Box::new(move || name.into_bytes()) as SinkState)
+    }
+
     fn prepare(&mut self, checkpoint: CheckpointId) -> Result<PrepareJob, ConnectorError> {
         let files = self.files.prepare(checkpoint)?;
         let (rule, subtask) = (self.rule.clone(), self.context.subtask);
         let now_ms = self.context.clock.now_ms().cast_signed();
         let mut report = PartitionReport {
-            waiting: format!(
-                ".waiting-{}-{}",
-                short_job(self.context.job),
-                short_uid(&self.context.uid)
-            ),
+            waiting: self.waiting.clone(),
             parallelism: self.context.parallelism,
             reached_ms: rule.reached_ms(self.watermark_ms, now_ms),
             folders: BTreeMap::new(),

@@ -11,7 +11,7 @@
 
 use super::background::DetachableReader;
 use super::bad_input::reject;
-use super::changelog_order::by_name;
+use super::changelog_order::sort_files;
 use super::file::{FileStat, SourcePath};
 use super::fingerprint::first_line;
 use super::header::{failure, preamble, report_warning};
@@ -139,7 +139,7 @@ impl TextFileReader {
             .filter(|index| !self.splits[*index].finished)
             .collect();
         if self.format.is_changelog() {
-            indexes.sort_by(|a, b| by_name(self.splits[*a].name(), self.splits[*b].name()));
+            sort_files(&mut indexes, |index| self.splits[index].name());
         }
         let unopened = indexes.iter().filter(|index| !self.open.contains_key(index));
         self.table.root.prefetch(unopened.map(|index| {

@@ -67,6 +67,27 @@ fn one_subtask_reads_all_changes_in_their_order_also_after_a_restart() {
 }
 
 #[test]
+fn a_sinks_changes_are_read_as_they_were_written_over_updates_and_restores() {
+    let dir = TempDir::new().unwrap();
+    let names = [
+        "part-def063f624d5c9b7-f0f18afc-00000001-8-0-0.json",
+        "part-def063f624d5c9b7-7c1d6d84-00000005-20-0-00000009-from2.json",
+        "part-def063f624d5c9b7-7c1d6d84-00000005-20-0-00000010-from5.json",
+        "part-cdb57c1a6fa87f56-7c1d6d84-00000008-38-0-0.json",
+        "part-155c1b1aa5379f88-c26f044d-00000001-102-0-0.json",
+    ];
+    for (id, name) in names.iter().enumerate() {
+        append(
+            &dir.path().join(name),
+            &format!("{{\"op\":\"c\",\"after\":{{\"id\":{id}}}}}\n"),
+        );
+    }
+    let (fixture, source) = (SourceHarness::new(), source(dir.path(), &[DEBEZIUM]));
+    let mut reader = fixture.open(&source, (0, 1), &[]).unwrap();
+    assert_eq!(changes(&mut *reader, 99).concat(), "+I0+I1+I2+I3+I4");
+}
+
+#[test]
 fn kinds_stay_with_their_rows_on_the_way_to_partitions() {
     let options = [DEBEZIUM, ("sink.partition-commit.policy.kind", "success-file")];
     let fixture = SinkHarness::of(Some("memory://"), &options, &COLUMNS, &[1]);

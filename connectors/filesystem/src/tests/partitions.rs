@@ -10,8 +10,8 @@ use arrow::array::{Int64Array, StringArray};
 use arrow::datatypes::{DataType, TimeUnit};
 use arrow::record_batch::RecordBatch;
 use holdfast_base::testing::test_table;
-use holdfast_common::CheckpointId;
-use holdfast_dataflow::connector::SinkWriter;
+use holdfast_common::{AttemptId, CheckpointId, JobId};
+use holdfast_dataflow::connector::{RestoredSink, SinkContext, SinkWriter};
 use std::sync::Arc;
 
 const DAY_MS: i64 = 86_400_000;
@@ -125,6 +125,32 @@ fn a_delay_by_the_clock_ends_with_the_input() {
         checkpoint(&fixture, &mut writers, 1, 99);
         assert_eq!(files(&fixture, "_SUCCESS").len(), 0);
         writers.iter_mut().for_each(|writer| writer.watermark(i64::MAX));
+        checkpoint(&fixture, &mut writers, 2, 99);
+        assert_eq!(files(&fixture, "_SUCCESS"), ["s=a/"]);
+    }
+}
+
+#[test]
+fn a_waiting_partition_is_marked_by_the_sink_of_another_script_and_job() {
+    for fixture in both(&[POLICY, ("sink.partition-commit.delay", "1 d")]) {
+        let mut writers = [fixture.writer(1, 0), fixture.writer(1, 1)];
+        writers[0].write(&rows(0, &["a"])).unwrap();
+        checkpoint(&fixture, &mut writers, 1, 99);
+        let restored = RestoredSink {
+            states: writers.iter().map(|writer| writer.state().unwrap()()).collect(),
+            ..RestoredSink::default()
+        };
+        let context = SinkContext {
+            job: JobId(u128::MAX),
+            attempt: AttemptId(2),
+            uid: "sink-updated".to_owned(),
+            subtask: 0,
+            parallelism: 1,
+            restored: Some(restored),
+            ..holdfast_base::testing::sink_context()
+        };
+        let mut writers = [fixture.sink.writer(context).unwrap()];
+        writers[0].watermark(i64::MAX);
         checkpoint(&fixture, &mut writers, 2, 99);
         assert_eq!(files(&fixture, "_SUCCESS"), ["s=a/"]);
     }
