@@ -188,3 +188,18 @@ impl RowBatch {
         Ok(Self::new(batch, kinds))
     }
 }
+
+/// Bytes that a batch's rows take, slices counted as what they show.
+#[must_use]
+pub fn batch_bytes(batch: &RecordBatch) -> usize {
+    batch
+        .columns()
+        .iter()
+        .map(|c| {
+            c.to_data()
+                .get_slice_memory_size()
+                .unwrap_or_else(|_| c.get_array_memory_size())
+        })
+        .sum()
+}
+

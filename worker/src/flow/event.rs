@@ -1,8 +1,8 @@
 //! The events that flow through channels.
 
 use super::rounds::Rounds;
-use arrow::record_batch::RecordBatch;
 use holdfast_common::CheckpointId;
+pub use holdfast_dataflow::rows::batch_bytes;
 use holdfast_dataflow::resnapshot::SnapshotMarker;
 
 /// Marks the cut of a checkpoint.
@@ -35,16 +35,3 @@ pub enum Signal {
     End,
 }
 
-/// Bytes that a batch's rows take, slices counted as what they show.
-#[must_use]
-pub fn batch_bytes(batch: &RecordBatch) -> usize {
-    batch
-        .columns()
-        .iter()
-        .map(|c| {
-            c.to_data()
-                .get_slice_memory_size()
-                .unwrap_or_else(|_| c.get_array_memory_size())
-        })
-        .sum()
-}

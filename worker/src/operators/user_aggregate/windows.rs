@@ -217,10 +217,10 @@ impl UserWindowAggregate {
     /// Begins a step that asks for the results of some of the ended windows.
     fn fire(&mut self) -> Result<WindowStep, OperatorError> {
         let mut results = MixedResults::new(&self.plans);
-        let mut fired = Vec::new();
+        let (mut fired, mut key_bytes) = (Vec::new(), 0);
         while fired.len() < BATCH_ROWS
             && !self.calls.is_full(false)
-            && results.bytes() <= RESULT_BYTES_MAX
+            && key_bytes + results.bytes() <= RESULT_BYTES_MAX
             && let Some((key, mut window)) = self.ended.pop_front()
         {
             self.calls.push(
@@ -230,6 +230,7 @@ impl UserWindowAggregate {
                 AggregateAction::Keep,
             );
             results.push(&window.aggregates, &mut self.calls)?;
+            key_bytes += key.len();
             fired.push((key, window));
         }
         self.calls.send(&RecordBatch::new_empty(self.input.clone()))?;

@@ -33,7 +33,8 @@ use holdfast_common::CheckpointId;
 use holdfast_common::inject::{self, bugs};
 use holdfast_common::limits::{BATCH_ROWS, FIRING_KEYS_PER_STEP};
 use holdfast_dataflow::operator::{WindowAggregateSpec, WindowOutput};
-use holdfast_dataflow::rows::RowBatch;
+use holdfast_dataflow::rows::{RowBatch, batch_bytes};
+use crate::keys::row::BATCH_BYTES_MAX;
 use holdfast_proto::snapshot::KeyGroupState;
 use std::collections::BTreeMap;
 use std::ops::Range;
@@ -82,6 +83,7 @@ struct BatchBuffers {
 struct ResultChunk {
     batches: Vec<RecordBatch>,
     rows: usize,
+    bytes: usize,
     /// Keys that may still be merged or sorted for it.
     budget: u32,
 }
@@ -201,7 +203,7 @@ impl WindowAggregate {
             .gathering
             .take()
             .map_or_else(|| self.panes.open(end_ms), Ok)?;
-        while chunk.budget > 0 && chunk.rows < BATCH_ROWS {
+        while chunk.budget > 0 && chunk.rows < BATCH_ROWS && chunk.bytes < BATCH_BYTES_MAX / 2 {
             let Some(mut firing) = self.firing.take() else {
                 match self.panes.gather(&mut window, &mut chunk.budget)? {
                     GatherStep::Working => {}
@@ -216,9 +218,9 @@ impl WindowAggregate {
                 FiringStep::Working => {}
                 FiringStep::Keys(keys) => {
                     chunk.rows += keys.len();
-                    chunk
-                        .batches
-                        .push(self.results(end_ms, &firing.merging.pane, &keys)?);
+                    let results = self.results(end_ms, &firing.merging.pane, &keys)?;
+                    chunk.bytes += batch_bytes(&results);
+                    chunk.batches.push(results);
                 }
                 FiringStep::Done => {
                     self.panes.emitted(&window, firing.merging.pane);
@@ -402,6 +404,7 @@ impl Operator for WindowAggregate {
         let mut chunk = ResultChunk {
             batches: Vec::new(),
             rows: 0,
+            bytes: 0,
             budget: FIRING_KEYS_PER_STEP,
         };
         // Small windows share a batch. It ends with a window where it can, since a barrier passes only there.
@@ -413,6 +416,7 @@ impl Operator for WindowAggregate {
             self.find_due();
             chunk.budget = chunk.budget.saturating_sub(WINDOW_KEYS);
             is_last |= chunk.budget < FIRING_KEYS_PER_STEP / 2 || chunk.rows > BATCH_ROWS / 4;
+            is_last |= chunk.bytes > BATCH_BYTES_MAX / 4;
             // A window that is read from snapshot storage takes too long to wait for the next one.
             if is_last || self.panes.is_loading() {
                 break;

@@ -59,6 +59,8 @@ pub struct WindowFiring {
     runs: Vec<(Vec<(u128, u32)>, usize)>,
     /// Runs with keys left, as a heap: the one with the least next key first.
     heap: Vec<u32>,
+    /// Keys that have left their runs, and did not fit into the last batch.
+    deferred: Vec<u32>,
 }
 
 /// The result of one step.
@@ -80,11 +82,12 @@ impl WindowFiring {
             listed: 0,
             runs: Vec::new(),
             heap: Vec::new(),
+            deferred: Vec::new(),
         }
     }
 
     /// Does at most [`FIRING_KEYS_PER_STEP`] keys' worth of work, and takes it off `budget`. Only keys that are `wanted` are
-    /// emitted, and `keys_max` of them at most.
+    /// emitted, and `keys_max` of them at most, or fewer if they or their results are large.
     ///
     /// # Errors
     /// If the state is of another kind than the plan.
@@ -107,7 +110,11 @@ impl WindowFiring {
                 return Ok(FiringStep::Working);
             }
         }
-        let keys = self.next_keys(keys_max);
+        let mut keys = match self.deferred.is_empty() {
+            true => self.next_keys(keys_max),
+            false => std::mem::take(&mut self.deferred),
+        };
+        self.deferred = keys.split_off(self.merging.pane.batch_len(&keys).min(keys_max));
         Ok(if keys.is_empty() {
             FiringStep::Done
         } else {
@@ -222,6 +229,23 @@ mod tests {
         let rows: Vec<u32> = (0..batch.num_rows() as u32).collect();
         pane.intern_rows(&keys, &rows, &mut numbers);
         pane
+    }
+
+    #[test]
+    fn long_keys_come_out_in_order_in_batches_of_bounded_size() {
+        let texts: Vec<String> = (0..40).map(|n| format!("{n:02}").repeat(1 << 18)).collect();
+        let column: arrow::array::ArrayRef = Arc::new(arrow::array::StringArray::from(texts));
+        let batch = RecordBatch::try_from_iter([("k", column)]).unwrap();
+        let (mut keys, mut pane, mut numbers) = (KeyBatch::default(), Pane::default(), Vec::new());
+        keys.fill(&batch, &[0]).unwrap();
+        pane.intern_rows(&keys, &Vec::from_iter(0..40), &mut numbers);
+        let mut firing = WindowFiring::of(VecDeque::from([pane]));
+        let mut batches = Vec::new();
+        while let FiringStep::Keys(keys) = firing.step(&[], |_| true, &mut 1000, BATCH_ROWS).unwrap() {
+            batches.push(keys);
+        }
+        assert_eq!(batches.concat(), numbers);
+        assert!(batches.len() >= 3 && batches.iter().all(|keys| keys.len() <= 16), "{batches:?}");
     }
 
     #[test]

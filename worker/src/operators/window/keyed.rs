@@ -24,7 +24,7 @@ use crate::aggregates::{
     AggregateArgument, AggregateCall, Direction, ResultBuilder, RetractableAccumulator, can_retract,
 };
 use crate::keys::canonical::{KeyBatch, KeyDecoder};
-use crate::keys::row::{RowDecoder, RowEncoder};
+use crate::keys::row::{BATCH_BYTES_MAX, RowDecoder, RowEncoder};
 use crate::operators::conversions::{AggregateConversions, RowConversion};
 use crate::operators::time::from_millis;
 use crate::operators::unknown_retractions::UnknownRetractions;
@@ -316,9 +316,12 @@ impl KeyedWindows {
 
     /// A batch of the results of ended windows.
     fn next_results(&mut self) -> Result<RecordBatch, OperatorError> {
-        let ended: Vec<_> = self.ended.drain(..self.ended.len().min(BATCH_ROWS)).collect();
         let mut results: Vec<_> = self.plans.iter().map(ResultBuilder::new).collect();
-        for (_, window) in &ended {
+        let (mut ended, mut key_bytes) = (Vec::new(), 0);
+        while ended.len() < BATCH_ROWS
+            && key_bytes + results.iter().map(ResultBuilder::bytes).sum::<usize>() < BATCH_BYTES_MAX
+            && let Some((key, window)) = self.ended.pop_front()
+        {
             if window.running.len() != results.len() {
                 return Err(OperatorError::invalid_plan(
                     "a window's state does not match the operator's aggregates".to_owned(),
@@ -326,6 +329,8 @@ impl KeyedWindows {
             }
             let mut pairs = results.iter_mut().zip(&window.running);
             pairs.try_for_each(|(column, running)| column.push(running))?;
+            key_bytes += key.len();
+            ended.push((key, window));
         }
         let results = results
             .into_iter()

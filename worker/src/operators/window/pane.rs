@@ -8,6 +8,7 @@
 use crate::aggregates::{Accumulator, AggregateCall};
 use crate::keys::canonical::KeyBatch;
 use crate::keys::interner::Interner;
+use crate::keys::row::BATCH_BYTES_MAX;
 use crate::state::bytes::{StateReader, StateWriter};
 use crate::state::{KeyedCapture, StateError};
 use holdfast_common::keygroup::{key_group, key_hash};
@@ -110,6 +111,26 @@ impl Pane {
     #[must_use]
     pub fn bytes(&self) -> usize {
         self.keys.bytes() + self.accumulators.iter().map(Accumulator::bytes).sum::<usize>()
+    }
+
+    /// How many of these keys make one batch of results: up to the one that reaches [`BATCH_BYTES_MAX`].
+    #[must_use]
+    pub fn batch_len(&self, numbers: &[u32]) -> usize {
+        let may_be_large = |state: &&Accumulator| match state {
+            Accumulator::PickedBytes(_) | Accumulator::List(_) => true,
+            // Measuring a key's values copies them, and most such results are only counts.
+            Accumulator::Distinct(_) => state.bytes() > BATCH_BYTES_MAX,
+            _ => false,
+        };
+        let growing: Vec<&Accumulator> = self.accumulators.iter().filter(may_be_large).collect();
+        let (mut bytes, mut values) = (0, StateWriter::default());
+        let last = numbers.iter().position(|number| {
+            values.out.clear();
+            growing.iter().for_each(|state| state.encode(*number as usize, &mut values));
+            bytes += self.keys.get(*number).len() + values.out.len();
+            bytes >= BATCH_BYTES_MAX
+        });
+        last.map_or(numbers.len(), |last| last + 1)
     }
 
     /// Appends some keys as a run: how many they are, the keys, then accumulator by accumulator.

@@ -136,6 +136,7 @@ impl FiringWindows {
             return Ok(());
         };
         let ends = || std::iter::successors(Some(first), |end_ms| next(Some(*end_ms)));
+        let key_bytes = self.table.key(row.slot).len();
         let key = self.table.get_mut(row.slot);
         let mut has_row = |end_ms| {
             let window = key.ending_at(end_ms);
@@ -178,7 +179,7 @@ impl FiringWindows {
             };
             match delay_ms {
                 None => {}
-                Some(0) => firings.push(row.slot, window)?,
+                Some(0) => firings.push(row.slot, key_bytes, window)?,
                 Some(delay_ms) => {
                     self.timers
                         .extend(window.schedule(self.now_ms, delay_ms).map(|fires_ms| {
@@ -208,13 +209,14 @@ impl FiringWindows {
             if firings.is_full() {
                 break;
             }
+            let key_bytes = self.table.key(slot).len();
             let key = self.table.get_mut(slot);
             let ended = key.ended_by(&bounds, watermark_ms);
             let mut fired = key.ended_by(&bounds, key.fired_ms).min(ended);
             while fired < ended && !firings.is_full() {
                 if let Some(window) = key.windows.get_mut(fired) {
                     window.first_row_ms = None;
-                    firings.push(slot, window)?;
+                    firings.push(slot, key_bytes, window)?;
                     key.fired_ms = bounds.rowtime(window.end_ms);
                 }
                 fired += 1;
@@ -228,7 +230,7 @@ impl FiringWindows {
                     .get_mut(index)
                     .filter(|window| window.fires_ms.is_some())
                 {
-                    firings.push(slot, window)?;
+                    firings.push(slot, key_bytes, window)?;
                 }
             }
             expiring.push((slot, expired));
@@ -258,7 +260,7 @@ impl FiringWindows {
             } else if let Some(window) = self.table.get_mut(slot).ending_at(timer.end_ms)
                 && window.fires_ms == Some(timer.fires_ms)
             {
-                firings.push(slot, window)?;
+                firings.push(slot, timer.key.len(), window)?;
             }
         }
         Ok(())

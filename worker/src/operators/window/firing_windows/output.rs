@@ -27,6 +27,7 @@ pub struct Firings<'a> {
     fired: Vec<Firing>,
     results: Vec<ResultBuilder<'a>>,
     result_count: usize,
+    key_bytes: usize,
 }
 
 impl<'a> Firings<'a> {
@@ -35,17 +36,19 @@ impl<'a> Firings<'a> {
             fired: Vec::new(),
             results: calls.iter().map(ResultBuilder::new).collect(),
             result_count: 0,
+            key_bytes: 0,
         }
     }
 
     /// Whether they make a batch. A firing emits up to two rows.
     pub fn is_full(&self) -> bool {
         let bytes: usize = self.results.iter().map(ResultBuilder::bytes).sum();
-        2 * self.fired.len() >= BATCH_ROWS || 2 * bytes >= BATCH_BYTES_MAX
+        2 * self.fired.len() >= BATCH_ROWS || 2 * (bytes + self.key_bytes) >= BATCH_BYTES_MAX
     }
 
-    /// Fires a window of the key in `slot`.
-    pub fn push(&mut self, slot: EntryIndex, window: &mut FiringWindow) -> Result<(), StateError> {
+    /// Fires a window of the key in `slot`, which has `key_bytes`.
+    pub fn push(&mut self, slot: EntryIndex, key_bytes: usize, window: &mut FiringWindow) -> Result<(), StateError> {
+        self.key_bytes += key_bytes;
         window.fires_ms = None;
         let results = (window.count != 0).then_some(self.result_count);
         if results.is_some() {
