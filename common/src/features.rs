@@ -271,6 +271,9 @@ pub const ROLLING_FILES: u32 = 5;
 /// file has a checksum of all that was read.
 pub const INCREMENTAL_SPLITS: u32 = 5;
 
+/// From this level on a checkpoint may have a copy of its manifest, which keeps the positions of its sources.
+pub const MANIFEST_COPIES: u32 = 5;
+
 /// Jobs that are planned from this level on read only the partitions that their filters can select.
 pub const PARTITION_PRUNING: u32 = 5;
 

@@ -4,6 +4,7 @@
 //! <root>/<cluster>/jobs/<job>/chk/<checkpoint>/a<attempt>/v<vertex>-<subtask>.part   one subtask's state
 //! <root>/<cluster>/jobs/<job>/chk/<checkpoint>/a<attempt>/v<vertex>-<subtask>-<n>.keyed   a range of its key groups
 //! <root>/<cluster>/jobs/<job>/chk/<checkpoint>/a<attempt>/manifest                   the self-contained manifest
+//! <root>/<cluster>/jobs/<job>/chk/<checkpoint>/a<attempt>/positions                  its copy, if a source needs one
 //! <root>/<cluster>/records/<job>/<position>                                          a job as the log had it, for recovery
 //! <root>/<cluster>/takeovers/<generation>                                            stops the generation before
 //! <root>/<cluster>/backups/<position>                                                the replicated state, for recovery
@@ -305,6 +306,12 @@ pub fn manifest(cluster: ClusterId, job: JobId, checkpoint: CheckpointId, attemp
         "{}/manifest",
         checkpoint_prefix(cluster, job, checkpoint, attempt)
     )
+}
+
+/// The copy of the manifest at this path.
+#[must_use]
+pub fn manifest_copy(manifest: &str) -> String {
+    format!("{}positions", manifest.trim_end_matches("manifest"))
 }
 
 /// The checkpoint and attempt that an object's path names, if it is under a checkpoint of `job`.

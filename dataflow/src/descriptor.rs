@@ -28,6 +28,8 @@ pub struct ConnectorDescriptor {
     pub is_lookup: bool,
     /// Whether its readers wait for a checkpoint of their start position, so that a new job takes one at once.
     pub needs_initial_checkpoint: bool,
+    /// A fallback needs its newest positions to notice deleted input, so each checkpoint stores them twice.
+    pub needs_newest_positions: bool,
     /// Whether the first subtasks of a job's sources share a connection, so that they must run in one process.
     pub shares_connection: bool,
     /// How it applies rows; `None` if its tables cannot be written.
@@ -131,6 +133,7 @@ impl ConnectorDescriptor {
             scans_mutable_rows: false,
             is_lookup: false,
             needs_initial_checkpoint: false,
+            needs_newest_positions: false,
             shares_connection: false,
             sink: None,
             truncates: false,

@@ -25,6 +25,7 @@ impl ConnectorFactory for FileSystemFactory {
                 delaying_options: Some((&rolling_policy::INTERVALS, rolling_policy::NOTICE)),
                 location_options: &[LocationOption::Path("path")],
                 splits: SplitKind::File,
+                needs_newest_positions: true,
                 option_roles: &[("source.path.regex-pattern", OptionRole::Selection)],
                 ..ConnectorDescriptor::new("filesystem")
             }

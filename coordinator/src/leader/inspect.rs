@@ -1,9 +1,11 @@
-//! The leader's two checks of a job's checkpoints. An *audit* of a running job costs one listing. A *search* for a restorable
-//! checkpoint after damage reads the objects that it needs.
+//! The leader's checks of a job's checkpoints. An *audit* of a running job costs one listing, and a [scrub](super::scrub) finds
+//! its suspects. A *search* for a restorable checkpoint after damage reads the objects that it needs.
 
+use super::cleaner::stored;
 use super::input::StoredCheckpoint;
+use super::scrub::{ScrubResult, ScrubStep, scrub};
 use super::inventory::{ObjectFault, ObjectInventory, list, verify};
-use super::io::{LeaderIo, ManifestCache};
+use super::io::{LeaderIo, ManifestCache, read_manifest};
 use super::ports::Snapshots;
 use super::topology::JobTopology;
 use holdfast_common::{CheckpointId, JobId, layout};
@@ -24,7 +26,10 @@ const SHORT_REWIND_MS: u64 = 60_000;
 #[derive(Debug, Clone)]
 pub enum Inspection {
     /// Whether these retained checkpoints, oldest first, have all their objects.
-    Audit(Vec<StoredCheckpoint>),
+    /// The objects at the given paths are read too.
+    Audit(Vec<StoredCheckpoint>, BTreeSet<String>),
+    /// Whether the next few of their objects are intact.
+    Scrub(ScrubStep),
     /// Which checkpoint a job with damage can restore.
     Search(Search),
 }
@@ -49,6 +54,8 @@ pub struct Search {
 pub enum InspectionResult {
     /// To an audit.
     Audit(Result<Audit, StorageError>),
+    /// To a step of a scrub.
+    Scrub(Result<ScrubResult, StorageError>),
     /// To a search.
     Search(Result<SearchResult, StorageError>),
 }
@@ -56,7 +63,7 @@ pub enum InspectionResult {
 /// What an audit has found.
 #[derive(Debug, Clone, Default)]
 pub struct Audit {
-    /// For each checkpoint, its missing objects.
+    /// For each checkpoint, its missing objects and corrupt suspects.
     pub faults: BTreeMap<CheckpointId, Vec<ObjectFault>>,
     /// The newest checkpoint names keyed objects, which later ones may share.
     pub has_keyed_objects: bool,
@@ -80,21 +87,26 @@ pub struct SearchResult {
 /// Carries an inspection out.
 pub async fn inspect(io: &LeaderIo, job: JobId, inspection: Inspection) -> InspectionResult {
     match inspection {
-        Inspection::Audit(checkpoints) => InspectionResult::Audit(audit(io, job, &checkpoints).await),
+        Inspection::Audit(checkpoints, suspects) => InspectionResult::Audit(audit(io, job, &checkpoints, &suspects).await),
+        Inspection::Scrub(step) => {
+            let _permit = io.cleanup_permits.acquire().await;
+            InspectionResult::Scrub(scrub(io.snapshots.as_ref(), &io.manifests, job, &step).await)
+        }
         Inspection::Search(wanted) => InspectionResult::Search(search(io, &wanted).await),
     }
 }
 
-async fn audit(io: &LeaderIo, job: JobId, checkpoints: &[StoredCheckpoint]) -> Result<Audit, StorageError> {
+async fn audit(io: &LeaderIo, job: JobId, checkpoints: &[StoredCheckpoint], suspects: &BTreeSet<String>) -> Result<Audit, StorageError> {
     let store = io.snapshots.as_ref();
-    let listed = list(store, io.cluster, job).await?;
+    let mut listed = list(store, io.cluster, job).await?;
+    listed.retain(|path| !suspects.contains(path));
     let mut inventory = ObjectInventory::read(store, &io.manifests, job, checkpoints).await?;
     let missing = inventory.missing(store, &listed).await?;
     // The cache outlives a manifest that is deleted.
     let unlisted = checkpoints.iter().filter(|c| !listed.contains(&c.manifest_path));
     let unlisted: Vec<StoredCheckpoint> = unlisted.cloned().collect();
-    let stored = ObjectInventory::read(store, &ManifestCache::default(), job, &unlisted).await?;
-    inventory.manifests.extend(stored.manifests);
+    let uncached = ObjectInventory::read(store, &ManifestCache::default(), job, &unlisted).await?;
+    inventory.manifests.extend(uncached.manifests);
 
     let newest = checkpoints.last().map(|c| c.id).unwrap_or_default();
     let unreferenced = inventory.unreferenced((io.cluster, job), checkpoints, &listed, newest);
@@ -182,17 +194,36 @@ async fn obstacles(
     let manifest_of = |id: CheckpointId| inventory.manifests.get(&id)?.as_ref().ok().cloned();
     // The planner's obstacles name a script that cannot be planned.
     let plan = io.planner.shape(job).await.unwrap_or_default();
+    let store = io.snapshots.as_ref();
+    let newest = match manifest_of(search.newest) {
+        None => manifest_copy(store, search).await?,
+        found => found,
+    };
     for uid in io.planner.source_uids(job).await {
-        let store = io.snapshots.as_ref();
         let replay = Replay {
             from: splits(store, restorable.and_then(manifest_of), &plan, &uid).await?,
-            to: splits(store, manifest_of(search.newest), &plan, &uid).await?,
+            to: splits(store, newest.clone(), &plan, &uid).await?,
         };
         if replay.from.is_some() == restorable.is_some() {
             rewind.sources.insert(uid, replay);
         }
     }
     Ok(io.planner.obstacles(job, rewind).await)
+}
+
+/// The copy of the newest checkpoint's manifest; `None` if it has none, or if that is damaged too.
+async fn manifest_copy(store: &dyn Snapshots, search: &Search) -> Result<Option<Arc<Manifest>>, StorageError> {
+    let Some(newest) = search.job.checkpoints.get(&search.newest) else {
+        return Ok(None);
+    };
+    let copy = StoredCheckpoint {
+        manifest_path: layout::manifest_copy(&newest.manifest_path),
+        ..stored(newest)
+    };
+    match read_manifest(store, &ManifestCache::default(), search.job.id, &copy).await {
+        Err(StorageError::NotFound(_) | StorageError::Damaged { .. }) => Ok(None),
+        read => read.map(Some),
+    }
 }
 
 /// The splits of all subtasks of a source of `plan`; `None` if some cannot be read.

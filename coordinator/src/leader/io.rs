@@ -99,6 +99,13 @@ impl ManifestCache {
 #[derive(Debug)]
 pub struct CleanupPermits(Semaphore);
 
+impl CleanupPermits {
+    /// Waits for a turn, which lasts until the result is dropped.
+    pub(super) async fn acquire(&self) -> Option<tokio::sync::SemaphorePermit<'_>> {
+        self.0.acquire().await.ok()
+    }
+}
+
 impl Default for CleanupPermits {
     fn default() -> Self {
         Self(Semaphore::new(CLEANUPS_MAX))
@@ -125,7 +132,7 @@ pub struct LeaderIo {
     pub cluster: ClusterId,
     /// Recently read or written manifests.
     pub manifests: Arc<ManifestCache>,
-    /// Limits the concurrent cleanups of ended jobs.
+    /// Limits the concurrent cleanups of ended jobs, and scrubs of running ones.
     pub cleanup_permits: Arc<CleanupPermits>,
 }
 
@@ -194,7 +201,7 @@ impl LeaderIo {
     /// Writes a job's record.
     pub async fn write_record(self, record: Box<JobRecord>) -> Option<LeaderInput> {
         let _permit = match record.job.status.is_terminal() {
-            true => self.cleanup_permits.0.acquire().await.ok(),
+            true => self.cleanup_permits.acquire().await,
             false => None,
         };
         let written = deadline(records::write(self.snapshots.as_ref(), self.cluster, &record)).await;
@@ -233,7 +240,12 @@ impl LeaderIo {
             if let Some(record) = record {
                 records::write(store, self.cluster, &record).await?;
             }
-            store.put_new(&path, body).await?;
+            if manifest.has_copy {
+                let copy = holdfast_common::layout::manifest_copy(&path);
+                futures::future::try_join(store.put_new(&copy, body.clone()), store.put_new(&path, body)).await?;
+            } else {
+                store.put_new(&path, body).await?;
+            }
             // A recovery that began before the write may have missed the manifest, so its output must not be committed.
             takeover::require_none(
                 store,
@@ -275,7 +287,7 @@ impl LeaderIo {
     pub async fn collect(self, job: JobId, work: super::input::CollectWork) -> Option<LeaderInput> {
         // A job that runs does not wait.
         let _permit = match work.orphans_below == Some(EVERYTHING) {
-            true => self.cleanup_permits.0.acquire().await.ok(),
+            true => self.cleanup_permits.acquire().await,
             false => None,
         };
         let store = StorageWithTimeout(Arc::clone(&self.snapshots));

@@ -24,6 +24,7 @@ pub mod input;
 pub mod inspect;
 mod invariants;
 pub mod inventory;
+pub mod scrub;
 pub mod io;
 pub mod lifecycle;
 pub mod log;

@@ -27,6 +27,8 @@ pub struct JobTopology {
     pub commits_offsets: bool,
     /// A source waits for a checkpoint of its start position.
     pub needs_initial_checkpoint: bool,
+    /// A source needs its newest positions for a fallback, so each manifest has a copy.
+    pub needs_newest_positions: bool,
     /// For its manifests, by which other scripts find its state.
     pub description: JobDescription,
 }
@@ -94,6 +96,9 @@ impl JobTopology {
             needs_initial_checkpoint: nodes.clone().any(|node| {
                 matches!(&node.spec, OperatorSpec::Source(source) if source.table.descriptor.needs_initial_checkpoint)
             }),
+            needs_newest_positions: nodes.clone().any(|node| {
+                matches!(&node.spec, OperatorSpec::Source(source) if source.table.descriptor.needs_newest_positions)
+            }),
             commits_offsets: nodes
                 .any(|node| matches!(&node.spec, OperatorSpec::Source(source) if source.commits_offsets)),
             fingerprint: graph.fingerprint(),
@@ -140,6 +145,7 @@ impl JobTopology {
             vertices: vertices.collect(),
             commits_offsets: false,
             needs_initial_checkpoint: false,
+            needs_newest_positions: false,
             description: JobDescription::decode(&manifest.description).unwrap_or_default(),
         }
     }

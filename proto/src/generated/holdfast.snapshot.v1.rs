@@ -260,6 +260,9 @@ pub struct Manifest {
     /// The Raft log's position when the manifest was written. From feature level 5 on.
     #[prost(uint64, tag = "90")]
     pub log_position: u64,
+    /// The checkpoint has a copy of this manifest. From feature level 5 on.
+    #[prost(bool, tag = "130")]
+    pub has_copy: bool,
 }
 /// The identity of a local directory that a job writes (storage/src/output_directory.rs).
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]

@@ -180,6 +180,7 @@ pub async fn export(
     }
     let mut manifest = Manifest {
         sinks: Vec::new(),
+        has_copy: false,
         savepoint: Some(snapshot::Savepoint {
             version: SAVEPOINT_VERSION,
             ..about

@@ -1,11 +1,13 @@
 //! Audits a running job's checkpoints against a listing of snapshot storage. If the newest is missing an object, a checkpoint
 //! is triggered at once and rewrites that state. Older checkpoints with missing objects are then retired.
+//! An object that a scrub has found corrupt counts as missing.
 
 use super::{Ctx, JobEvent, JobPart, PartWatch};
 use crate::leader::cleaner::stored;
 use crate::leader::independent::independent;
 use crate::leader::input::{Effect, LogLevel, Now};
 use crate::leader::inspect::{Audit, Inspection, InspectionResult};
+use crate::leader::scrub::{ScrubRange, ScrubResult, ScrubStep};
 use crate::live::LiveJob;
 use holdfast_common::CheckpointId;
 use holdfast_common::features::DAMAGE_RECOVERY;
@@ -19,6 +21,13 @@ const AUDIT_EVERY_MS: u64 = 15_000;
 const AUDIT_AGAIN_MS: u64 = 3_000;
 /// A job whose checkpoints are all younger replaces its objects sooner than an audit would.
 const AUDITED_AGE_MS: u64 = 5_000;
+
+/// The pause between two steps of a scrub.
+const SCRUB_STEP_EVERY_MS: u64 = 15_000;
+/// The first scrub begins so long after the job's or the leader's start.
+const SCRUB_FIRST_MS: u64 = 30_000;
+/// The pause between two scrubs.
+const SCRUB_EVERY_MS: u64 = 300_000;
 
 /// What the last audit has found.
 #[derive(Debug, Default)]
@@ -50,10 +59,19 @@ pub(super) struct Audits {
     next_at_ms: Option<u64>,
     /// The last object that was found missing.
     last_fault: Option<RepairedObject>,
+    /// `None` while a step of a scrub is under way.
+    scrub_at_ms: Option<u64>,
+    /// What the current scrub has yet to read.
+    unscrubbed: Option<ScrubRange>,
+    /// The paths that audits read, until one finds them intact or no longer in use.
+    suspects: BTreeSet<String>,
+    /// Those that the audit under way reads.
+    audited_suspects: BTreeSet<String>,
 }
 
 impl JobPart for Audits {
     fn maintain(&mut self, ctx: &mut Ctx<'_>) {
+        self.scrub_if_due(ctx);
         if !ctx.shared.is_running() || self.next_at_ms.is_none_or(|at_ms| ctx.now.mono_ms < at_ms) {
             return;
         }
@@ -66,13 +84,20 @@ impl JobPart for Audits {
             return;
         }
         self.next_at_ms = None;
+        self.audited_suspects.clone_from(&self.suspects);
         ctx.out.push(Effect::Inspect {
             job: job.id,
-            inspection: Box::new(Inspection::Audit(retained().map(stored).collect())),
+            inspection: Box::new(Inspection::Audit(retained().map(stored).collect(), self.suspects.clone())),
         });
     }
 
     fn on_event(&mut self, ctx: &mut Ctx<'_>, event: &JobEvent) {
+        if let JobEvent::Inspected(InspectionResult::Scrub(result)) = event {
+            self.scrub_at_ms = Some(ctx.after(SCRUB_STEP_EVERY_MS));
+            if let Ok(result) = result {
+                self.scrubbed(ctx, result);
+            }
+        }
         if let JobEvent::Inspected(InspectionResult::Audit(result)) = event {
             self.next_at_ms = Some(ctx.after(AUDIT_EVERY_MS));
             // Storage that does not answer shows in failed checkpoints.
@@ -83,7 +108,8 @@ impl JobPart for Audits {
     }
 
     fn watch(&self, ctx: &Ctx<'_>) -> PartWatch {
-        PartWatch::until(self.next_at_ms.filter(|_| ctx.shared.is_running()))
+        let next_at_ms = self.next_at_ms.into_iter().chain(self.scrub_at_ms).min();
+        PartWatch::until(next_at_ms.filter(|_| ctx.shared.is_running()))
     }
 
     fn describe(&self, live: &mut LiveJob) {
@@ -96,6 +122,39 @@ impl Audits {
         Self {
             next_at_ms: Some(now.mono_ms.saturating_add(AUDIT_EVERY_MS)),
             last_fault: None,
+            scrub_at_ms: Some(now.mono_ms.saturating_add(SCRUB_FIRST_MS)),
+            unscrubbed: None,
+            suspects: BTreeSet::new(),
+            audited_suspects: BTreeSet::new(),
+        }
+    }
+
+    fn scrub_if_due(&mut self, ctx: &mut Ctx<'_>) {
+        if !ctx.shared.is_running() || self.scrub_at_ms.is_none_or(|at_ms| ctx.now.mono_ms < at_ms) {
+            return;
+        }
+        let retained = ctx.job.checkpoints.values().filter(|c| !c.retired && !c.damaged);
+        let checkpoints: Vec<_> = retained.map(stored).collect();
+        if ctx.state.feature_level < DAMAGE_RECOVERY || checkpoints.is_empty() {
+            self.scrub_at_ms = Some(ctx.after(SCRUB_FIRST_MS));
+            return;
+        }
+        self.scrub_at_ms = None;
+        let range = self.unscrubbed.clone();
+        ctx.out.push(Effect::Inspect {
+            job: ctx.job.id,
+            inspection: Box::new(Inspection::Scrub(ScrubStep { checkpoints, range })),
+        });
+    }
+
+    fn scrubbed(&mut self, ctx: &Ctx<'_>, result: &ScrubResult) {
+        self.unscrubbed.clone_from(&result.rest);
+        if result.rest.is_none() {
+            self.scrub_at_ms = Some(ctx.after(SCRUB_EVERY_MS));
+        }
+        if !result.suspects.is_empty() {
+            self.suspects.extend(result.suspects.iter().cloned());
+            self.next_at_ms = self.next_at_ms.map(|_| ctx.now.mono_ms);
         }
     }
 
@@ -104,6 +163,9 @@ impl Audits {
         if audit.has_orphans {
             ctx.emit(JobEvent::OrphansPossible);
         }
+        let faulty: BTreeSet<&String> = audit.faults.values().flatten().map(|fault| &fault.path).collect();
+        self.suspects
+            .retain(|path| faulty.contains(path) || !self.audited_suspects.contains(path));
         let of_newest = audit.faults.values().next_back().cloned().unwrap_or_default();
         // What was retired meanwhile may have been collected.
         let is_retained = |id: &CheckpointId| job.checkpoints.get(id).is_some_and(|c| !c.retired);

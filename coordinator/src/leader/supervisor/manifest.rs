@@ -5,7 +5,7 @@ use crate::leader::error::ManifestWriteError;
 use crate::leader::independent;
 use crate::leader::input::Effect;
 use crate::leader::tracker::InFlight;
-use holdfast_common::features::{COMMIT_DEADLINES, DAMAGE_RECOVERY, OPERATIONS};
+use holdfast_common::features::{COMMIT_DEADLINES, DAMAGE_RECOVERY, MANIFEST_COPIES, OPERATIONS};
 use holdfast_common::limits::COMMITTABLES_JOB_BYTES_MAX;
 use holdfast_common::{VertexId, assert_invariant, keygroup, keys, layout};
 use holdfast_machine::command::{CheckpointDetails, Command};
@@ -63,6 +63,7 @@ pub(super) fn write_manifest(ctx: &mut Ctx<'_>) -> Result<(), ManifestWriteError
         holds_changes: c.acks.values().any(|ack| ack.holds_changes),
         description,
         savepoint: None,
+        has_copy: shape.needs_newest_positions && ctx.state.feature_level >= MANIFEST_COPIES,
         log_position: match ctx.state.feature_level >= COMMIT_DEADLINES {
             true => ctx.state.position(),
             false => 0,

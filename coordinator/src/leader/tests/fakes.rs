@@ -165,6 +165,7 @@ impl TopologyPlanner for FixedPlan {
             has_fixed_parallelism: false,
             commits_offsets: false,
             needs_initial_checkpoint: false,
+            needs_newest_positions: false,
             fingerprint: job.fingerprint.clone(),
             max_parallelism: job.max_parallelism,
             vertices: (0..2)

@@ -205,6 +205,19 @@ fn a_job_that_is_cancelled_during_an_outage_commits_its_last_checkpoint_afterwar
 }
 
 #[test]
+fn the_partial_loss_of_a_cancelled_job_stays_visible() {
+    let mut harness = running(COMMIT_DEADLINES);
+    let (_, owed) = hold_commit(&mut harness);
+    apply(&mut harness, Command::CancelJob { job: JOB });
+    harness.until(40_000, "its end", |w| w.status() == JobStatus::Canceled);
+    harness.lost.extend([(owed.0, TransactionLoss::Partial)]);
+    release_commit(&mut harness);
+    harness.advance(60_000);
+    assert_eq!(harness.job().latest_restorable().map(|c| (c.id, c.committed)), Some((owed, false)));
+    harness.until(3_600_000, "it is collected", |w| w.job().checkpoints.is_empty());
+}
+
+#[test]
 fn a_cancelled_job_commits_nothing_after_an_hour_or_after_an_upgrade() {
     for (level, outage_ms) in [(COMMIT_DEADLINES, 3_601_000), (COMMIT_DEADLINES - 1, 1_000)] {
         let mut harness = running(level);

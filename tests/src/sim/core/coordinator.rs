@@ -519,6 +519,7 @@ impl Simulation {
             has_fixed_parallelism: false,
             commits_offsets: false,
             needs_initial_checkpoint: false,
+            needs_newest_positions: false,
             description: Default::default(),
             fingerprint: record.fingerprint.clone(),
             max_parallelism: record.max_parallelism,

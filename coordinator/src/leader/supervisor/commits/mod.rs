@@ -15,6 +15,7 @@ use holdfast_common::limits::CANCEL_COMMIT_WAIT;
 use holdfast_common::{AttemptId, CheckpointId, Incarnation};
 use holdfast_machine::command::Command;
 use holdfast_machine::state::{Job, JobStatus};
+use holdfast_proto::control::TransactionLoss;
 use holdfast_proto::snapshot::SinkCommittables;
 use holdfast_storage::StorageError;
 pub(super) use lost_transactions::{LostTransaction, LostTransactions};
@@ -38,6 +39,8 @@ pub(super) struct CommitState {
     /// The newest commit that is done, and whose entry may still be on its way.
     done: Option<CommitTarget>,
     is_given_up: bool,
+    /// Why a transaction of a cancelled job is lost. `/problems` shows it for as long as the checkpoint is retained.
+    loss_after_cancel: Option<String>,
     /// After the job's end, until when the sinks of a job that has failed under this leader are asked to remove its unfinished
     /// output, and those of a cancelled job to commit its last checkpoint.
     tidy_until_ms: Option<u64>,
@@ -65,7 +68,8 @@ impl CommitState {
 
     /// How often the commit under way has failed, and why the last time.
     pub(super) fn failures(&self) -> Option<(u32, String)> {
-        let (tries, reason) = self.task.as_ref()?.last_error()?;
+        let loss = self.loss_after_cancel.as_deref().map(|reason| (1, reason));
+        let (tries, reason) = loss.or_else(|| self.task.as_ref()?.last_error())?;
         Some((tries, reason.to_owned()))
     }
 
@@ -73,7 +77,7 @@ impl CommitState {
     pub(super) fn is_owed_after_cancel(&self, job: &Job) -> bool {
         job.status == JobStatus::Canceled
             && self.tidy_until_ms.is_some()
-            && !self.is_given_up
+            && (!self.is_given_up || self.loss_after_cancel.is_some())
             && job.latest_restorable().is_some_and(|c| !c.committed)
     }
 
@@ -201,7 +205,10 @@ impl JobPart for Commits {
                 self.commit_early(ctx, *id)
             }
             JobEvent::ManifestRead(id, result) => manifest_read(ctx, *id, result.clone()),
-            JobEvent::OperationRestartsJob => commit.is_given_up = false,
+            JobEvent::OperationRestartsJob => {
+ commit.is_given_up = false;
+ commit.loss_after_cancel = None;
+}
             JobEvent::AttemptEnded | JobEvent::Entered(JobPhase::Stopping) => {
                 commit.task = None;
                 commit.done = None;
@@ -322,7 +329,13 @@ impl Commits {
                 task.failed(ctx.now.mono_ms, reason.clone());
                 match LostTransaction::of(ctx.job, *checkpoint, *loss, reason) {
                     Some(lost) => ctx.emit(JobEvent::TransactionLost(lost)),
-                    None => commit_failed(ctx, *checkpoint, (!retryable).then_some(worker)),
+                    None => {
+                        let is_cancelled = matches!(ctx.job.status, JobStatus::Cancelling | JobStatus::Canceled);
+                        if is_cancelled && *loss != TransactionLoss::None {
+                            ctx.shared.commit.loss_after_cancel = Some(reason.clone());
+                        }
+                        commit_failed(ctx, *checkpoint, (!retryable).then_some(worker));
+                    }
                 }
             }
             _ => {}

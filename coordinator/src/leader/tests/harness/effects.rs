@@ -161,7 +161,21 @@ impl LeaderHarness {
         };
         let search = match inspection {
             Inspection::Search(search) => search,
-            Inspection::Audit(checkpoints) => {
+            Inspection::Scrub(step) => {
+                let manifests = step.checkpoints.into_iter().map(|c| c.manifest_path);
+                return InspectionResult::Scrub(Ok(crate::leader::scrub::ScrubResult {
+                    suspects: manifests.filter(|path| self.corrupt.contains(path)).collect(),
+                    rest: None,
+                }));
+            }
+            Inspection::Audit(checkpoints, suspects) => {
+                let faults = |path: &String| match suspects.contains(path) && self.corrupt.contains(path) {
+                    true => vec![ObjectFault {
+                        path: path.clone(),
+                        corruption: Some("wrong checksum".to_owned()),
+                    }],
+                    false => faults(path),
+                };
                 return InspectionResult::Audit(Ok(Audit {
                     faults: checkpoints
                         .iter()

@@ -58,6 +58,8 @@ pub struct LeaderHarness {
     pub manifests: BTreeMap<String, Manifest>,
     pub records: Vec<holdfast_machine::recovery::JobRecord>,
     pub damaged: BTreeSet<String>,
+    /// Manifests that are listed, and whose content is wrong.
+    pub corrupt: BTreeSet<String>,
     /// Why the job cannot go back past a damaged checkpoint.
     pub obstacles: Vec<String>,
     /// The missing objects that each trigger has named.
@@ -110,6 +112,7 @@ impl LeaderHarness {
             has_fixed_parallelism: false,
             commits_offsets: false,
             needs_initial_checkpoint: false,
+            needs_newest_positions: false,
             fingerprint: FINGERPRINT.to_owned(),
             max_parallelism: 128,
             vertices: (0..2)
@@ -138,6 +141,7 @@ impl LeaderHarness {
             manifests: BTreeMap::new(),
             records: Vec::new(),
             damaged: BTreeSet::new(),
+            corrupt: BTreeSet::new(),
             obstacles: Vec::new(),
             excluded: Vec::new(),
             ends: false,
