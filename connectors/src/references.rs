@@ -14,9 +14,10 @@ use holdfast_common::{AttemptId, CheckpointId, JobId};
 use holdfast_dataflow::catalog::{CatalogRequest, CatalogResponse};
 use holdfast_dataflow::compatibility::SourceEdits;
 use holdfast_dataflow::connector::{
-    Cells, CommitScope, Committable, ConnectorError, ConnectorRegistry, Lookup, LookupContext, LookupResult,
-    PrepareJob, Readiness, RowKind, Sink, SinkContext, SinkProperties, SinkWriter, SnapshotChanges, Source,
-    SourceContext, SourceLag, SourcePoll, SourceProperties, SourceReader, SplitDemand, SplitState,
+    Cells, CommitScope, Committable, ConnectorError, ConnectorRegistry, EarlyWrites, Lookup, LookupContext,
+    LookupResult, PrepareJob, Readiness, RowKind, Sink, SinkContext, SinkProperties, SinkWriter,
+    SnapshotChanges, Source, SourceContext, SourceLag, SourcePoll, SourceProperties, SourceReader,
+    SplitDemand, SplitState,
 };
 use holdfast_dataflow::descriptor::ConnectorDescriptor;
 use holdfast_dataflow::graph::TableSpec;
@@ -470,6 +471,10 @@ impl SourceReader for Redacting<Box<dyn SourceReader>> {
         self.inner.origins()
     }
 
+    fn shared_connection(&self) -> Option<usize> {
+        self.inner.shared_connection()
+    }
+
     fn splits(&self) -> Vec<String> {
         self.inner.splits()
     }
@@ -513,6 +518,10 @@ impl SourceReader for Redacting<Box<dyn SourceReader>> {
 
 #[deny(clippy::missing_trait_methods)]
 impl SinkWriter for Redacting<Box<dyn SinkWriter>> {
+    fn write_early(&mut self, terms: EarlyWrites) {
+        self.inner.write_early(terms);
+    }
+
     fn debloat(&mut self, target: Duration) {
         self.inner.debloat(target);
     }

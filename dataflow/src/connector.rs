@@ -13,6 +13,7 @@ use crate::rejection::{Rejections, RowOrigins};
 use crate::resnapshot::{SnapshotMarker, SnapshotSupport, TruncateContext, TruncateSinks, WrittenRows};
 pub use crate::rows::{Changelog, RowKind};
 use crate::warnings::Warnings;
+use crate::write_budget::WriteBudget;
 use crate::write_lease::WriteLease;
 use arrow::array::ArrayRef;
 use arrow::record_batch::RecordBatch;
@@ -354,6 +355,8 @@ pub struct SplitDemand {
     pub rows_max: usize,
     /// It is too far ahead of its alignment group.
     pub is_paused: bool,
+    /// Its table has an alignment group, which waits for every split to have a watermark.
+    pub is_aligned: bool,
 }
 
 impl SplitDemand {
@@ -364,6 +367,7 @@ impl SplitDemand {
             event_time_ms,
             rows_max,
             is_paused: false,
+            is_aligned: false,
         }
     }
 }
@@ -411,6 +415,12 @@ pub trait SourceReader: Send {
     /// Of a reader without a checkpoint that starts after the records that an earlier job has read: where it starts, and
     /// the option that reads them again.
     fn continued_from(&self) -> Option<String> {
+        None
+    }
+
+    /// Identifies the connection within this process, if the readers of other tables may use it too. While one of them is not
+    /// polled, the others get nothing.
+    fn shared_connection(&self) -> Option<usize> {
         None
     }
 
@@ -482,13 +492,11 @@ pub struct SinkProperties {
 pub enum SinkPace {
     /// The sink is never slower than its input, so the job's buffers need not start small.
     Unlimited,
-    /// The writer works on the slot thread, so every write shows its speed.
+    /// The writer works on the slot thread, or its buffer starts small, so every write shows its speed.
     Writes,
     /// A server, or a query's client. Its speed shows only when the writer is full, so the job's buffers stay small while there
     /// is little input.
     Server,
-    /// Each [`PrepareJob`] uploads the rows since the last barrier. The runtime throttles the sink to what these jobs achieve.
-    Uploads,
 }
 
 /// What the leader knows about a commit, beside its committables.
@@ -662,6 +670,18 @@ pub enum Readiness {
     Ready(Option<Duration>),
     /// It is backpressured, and calls [`SinkContext::wake`] when that ends. Until then the task reads no input.
     Full,
+    /// As [`Self::Full`] for this time at most, but it accepts the rows before a barrier that is on its way.
+    Throttled(Duration),
+}
+
+/// Lets a file sink make its rows durable between barriers.
+#[derive(Debug, Clone)]
+pub struct EarlyWrites {
+    /// Bounds the rows that are not durable.
+    pub budget: WriteBudget,
+    /// The checkpoint after the restored one. The first barrier has this number or a greater one. `None` in a dry run, whose rows
+    /// need not be kept.
+    pub next_checkpoint: Option<CheckpointId>,
 }
 
 /// Writes one subtask's share of a sink. No call waits for a network: what is sent over one is in a buffer that
@@ -670,6 +690,9 @@ pub trait SinkWriter: Send {
     /// Asks the writer, before its first row, to buffer no more than its server takes in about this time. A writer with
     /// a buffer sizes it with a [`crate::buffer_limit::BufferLimit`].
     fn debloat(&mut self, _target: Duration) {}
+
+    /// Called before the first row, except for a dead-letter table. Without it, a file sink syncs or uploads only at barriers.
+    fn write_early(&mut self, _terms: EarlyWrites) {}
 
     /// Called before each unit of work of the task: flushes what is due by time, and returns errors of earlier writes.
     ///

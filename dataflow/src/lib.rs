@@ -32,6 +32,7 @@ pub mod udf;
 pub mod variant;
 pub mod warnings;
 pub mod watermark_alignment;
+pub mod write_budget;
 pub mod write_lease;
 pub mod zone;
 

@@ -202,4 +202,3 @@ pub fn batch_bytes(batch: &RecordBatch) -> usize {
         })
         .sum()
 }
-

@@ -217,6 +217,10 @@ impl SourceReader for CdcReader {
         Ok(SourcePoll::End)
     }
 
+    fn shared_connection(&self) -> Option<usize> {
+        Some(Arc::as_ptr(&self.hub).addr())
+    }
+
     fn splits(&self) -> Vec<String> {
         vec![SPLIT.to_owned()]
     }

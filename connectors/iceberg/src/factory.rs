@@ -174,7 +174,7 @@ impl Sink for IcebergSink {
             // Other writers may have built on a snapshot.
             retracts_output: false,
             rejects_rows: false,
-            pace: SinkPace::Uploads,
+            pace: SinkPace::Writes,
             shared_directory: match &self.0.address {
                 CatalogAddress::Hadoop(warehouse) => {
                     Location::parse(warehouse).ok().and_then(|at| at.local_path())

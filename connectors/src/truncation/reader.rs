@@ -204,6 +204,10 @@ impl SourceReader for TruncatingReader {
         self.inner.origins()
     }
 
+    fn shared_connection(&self) -> Option<usize> {
+        self.inner.shared_connection()
+    }
+
     fn splits(&self) -> Vec<String> {
         self.inner.splits()
     }

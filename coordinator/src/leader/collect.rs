@@ -190,7 +190,11 @@ impl CheckpointDeleter<'_> {
             match read_manifest(self.store, self.manifests, job, checkpoint).await {
                 Ok(manifest) => {
                     paths.extend(paths_of(&manifest));
-                    paths.extend(manifest.has_copy.then(|| layout::manifest_copy(&checkpoint.manifest_path)));
+                    paths.extend(
+                        manifest
+                            .has_copy
+                            .then(|| layout::manifest_copy(&checkpoint.manifest_path)),
+                    );
                     // Only a table with runs writes objects that it does not name: it merges a new delta at once.
                     if !paths.iter().any(|path| layout::is_keyed(path)) {
                         return Ok(paths);

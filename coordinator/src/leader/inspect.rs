@@ -3,10 +3,10 @@
 
 use super::cleaner::stored;
 use super::input::StoredCheckpoint;
-use super::scrub::{ScrubResult, ScrubStep, scrub};
 use super::inventory::{ObjectFault, ObjectInventory, list, verify};
 use super::io::{LeaderIo, ManifestCache, read_manifest};
 use super::ports::Snapshots;
+use super::scrub::{ScrubResult, ScrubStep, scrub};
 use super::topology::JobTopology;
 use holdfast_common::{CheckpointId, JobId, layout};
 use holdfast_dataflow::connector::{Replay, SplitState};
@@ -87,7 +87,9 @@ pub struct SearchResult {
 /// Carries an inspection out.
 pub async fn inspect(io: &LeaderIo, job: JobId, inspection: Inspection) -> InspectionResult {
     match inspection {
-        Inspection::Audit(checkpoints, suspects) => InspectionResult::Audit(audit(io, job, &checkpoints, &suspects).await),
+        Inspection::Audit(checkpoints, suspects) => {
+            InspectionResult::Audit(audit(io, job, &checkpoints, &suspects).await)
+        }
         Inspection::Scrub(step) => {
             let _permit = io.cleanup_permits.acquire().await;
             InspectionResult::Scrub(scrub(io.snapshots.as_ref(), &io.manifests, job, &step).await)
@@ -96,7 +98,12 @@ pub async fn inspect(io: &LeaderIo, job: JobId, inspection: Inspection) -> Inspe
     }
 }
 
-async fn audit(io: &LeaderIo, job: JobId, checkpoints: &[StoredCheckpoint], suspects: &BTreeSet<String>) -> Result<Audit, StorageError> {
+async fn audit(
+    io: &LeaderIo,
+    job: JobId,
+    checkpoints: &[StoredCheckpoint],
+    suspects: &BTreeSet<String>,
+) -> Result<Audit, StorageError> {
     let store = io.snapshots.as_ref();
     let mut listed = list(store, io.cluster, job).await?;
     listed.retain(|path| !suspects.contains(path));
@@ -212,7 +219,10 @@ async fn obstacles(
 }
 
 /// The copy of the newest checkpoint's manifest; `None` if it has none, or if that is damaged too.
-async fn manifest_copy(store: &dyn Snapshots, search: &Search) -> Result<Option<Arc<Manifest>>, StorageError> {
+async fn manifest_copy(
+    store: &dyn Snapshots,
+    search: &Search,
+) -> Result<Option<Arc<Manifest>>, StorageError> {
     let Some(newest) = search.job.checkpoints.get(&search.newest) else {
         return Ok(None);
     };

@@ -191,7 +191,10 @@ impl ObjectInventory {
             };
             writer >= undecided || unknown.iter().any(may_name)
         };
-        let copies: BTreeSet<String> = checkpoints.iter().map(|c| layout::manifest_copy(&c.manifest_path)).collect();
+        let copies: BTreeSet<String> = checkpoints
+            .iter()
+            .map(|c| layout::manifest_copy(&c.manifest_path))
+            .collect();
         let is_referenced = |path: &str| {
             named.contains_key(path)
                 || checkpoints.iter().any(|c| c.manifest_path == path)

@@ -242,7 +242,8 @@ impl LeaderIo {
             }
             if manifest.has_copy {
                 let copy = holdfast_common::layout::manifest_copy(&path);
-                futures::future::try_join(store.put_new(&copy, body.clone()), store.put_new(&path, body)).await?;
+                futures::future::try_join(store.put_new(&copy, body.clone()), store.put_new(&path, body))
+                    .await?;
             } else {
                 store.put_new(&path, body).await?;
             }

@@ -51,7 +51,11 @@ pub(super) async fn scrub(
     let is_due = |path: &str| {
         (step.range.as_ref()).is_none_or(|range| range.first.as_str() <= path && path <= range.last.as_str())
     };
-    let mut due: Vec<_> = inventory.named().into_values().map(|(object, _)| object).collect();
+    let mut due: Vec<_> = inventory
+        .named()
+        .into_values()
+        .map(|(object, _)| object)
+        .collect();
     due.retain(|object| is_due(&object.path));
     let (mut count, mut bytes) = (0, 0);
     while count < due.len().min(STEP_OBJECTS) && bytes < STEP_BYTES {

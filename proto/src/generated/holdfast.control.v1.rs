@@ -1151,6 +1151,8 @@ pub enum StallCause {
     Unavailable = 2,
     /// Rows arrive, and none has a later time.
     NoLaterTime = 3,
+    /// Its subtask is aligned, and must finish other splits before it can read this one.
+    Queued = 4,
 }
 impl StallCause {
     /// String value of the enum field names used in the ProtoBuf definition.
@@ -1163,6 +1165,7 @@ impl StallCause {
             Self::NoRows => "STALL_CAUSE_NO_ROWS",
             Self::Unavailable => "STALL_CAUSE_UNAVAILABLE",
             Self::NoLaterTime => "STALL_CAUSE_NO_LATER_TIME",
+            Self::Queued => "STALL_CAUSE_QUEUED",
         }
     }
     /// Creates an enum from field names used in the ProtoBuf definition.
@@ -1172,6 +1175,7 @@ impl StallCause {
             "STALL_CAUSE_NO_ROWS" => Some(Self::NoRows),
             "STALL_CAUSE_UNAVAILABLE" => Some(Self::Unavailable),
             "STALL_CAUSE_NO_LATER_TIME" => Some(Self::NoLaterTime),
+            "STALL_CAUSE_QUEUED" => Some(Self::Queued),
             _ => None,
         }
     }

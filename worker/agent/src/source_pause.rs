@@ -181,6 +181,10 @@ impl SourceReader for PausableReader {
         self.reader.origins()
     }
 
+    fn shared_connection(&self) -> Option<usize> {
+        self.reader.shared_connection()
+    }
+
     fn splits(&self) -> Vec<String> {
         self.reader.splits()
     }

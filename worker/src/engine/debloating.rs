@@ -3,13 +3,15 @@
 use super::api::Deployment;
 use super::error::EngineError;
 use crate::flow::debloat::Debloating;
+use holdfast_common::CheckpointId;
 use holdfast_common::config::Configuration;
 use holdfast_common::config::options::{
     CHECKPOINT_INTERVAL, CHECKPOINT_MIN_PAUSE, DEBLOAT_ENABLED, DEBLOAT_TARGET, RUNTIME_MODE,
 };
 use holdfast_common::features::DEBLOATING;
-use holdfast_dataflow::connector::{ConnectorRegistry, SinkPace};
+use holdfast_dataflow::connector::{ConnectorRegistry, EarlyWrites, SinkPace};
 use holdfast_dataflow::operator::OperatorSpec;
+use holdfast_dataflow::write_budget::WriteBudget;
 use std::time::Duration;
 
 /// A barrier behind two shuffles passes buffers of some eight target times.
@@ -52,16 +54,24 @@ pub(super) fn debloating(
         target: target.unwrap_or(default_target).clamp(TARGET_MIN, TARGET_MAX),
         starts_small: makes_calls || paces.iter().any(|pace| *pace != SinkPace::Unlimited),
         follows_input: paces.contains(&SinkPace::Server),
-        // A dry run uploads nothing.
-        upload_interval: match paces.contains(&SinkPace::Uploads) && !deployment.errors.is_dry_run {
-            true => upload_interval(deployment, registry)?,
-            false => None,
-        },
     }))
 }
 
+/// The terms of a deployment's file sinks. Without debloating, the duration of a checkpoint does not limit their files.
+pub(super) fn early_writes(
+    deployment: &Deployment,
+    registry: &dyn ConnectorRegistry,
+    debloats: bool,
+) -> Result<EarlyWrites, EngineError> {
+    let restored = deployment.restore.as_ref().map_or(0, |state| state.checkpoint.0);
+    Ok(EarlyWrites {
+        budget: WriteBudget::new(checkpoint_interval(deployment, registry)?.filter(|_| debloats)),
+        next_checkpoint: (!deployment.errors.is_dry_run).then_some(CheckpointId(restored + 1)),
+    })
+}
+
 /// `None` for a job without periodic checkpoints, and for a batch job, which is only to end soon.
-fn upload_interval(
+fn checkpoint_interval(
     deployment: &Deployment,
     registry: &dyn ConnectorRegistry,
 ) -> Result<Option<Duration>, EngineError> {

@@ -29,12 +29,6 @@ pub(super) fn alignment_groups(deployment: &Deployment, events: &EventQueue) -> 
     AlignmentGroups::new(&aligned, has_other_workers.then_some(&request_report))
 }
 
-/// Whether a pause of this source may also stop another one, which its group may be waiting for.
-pub(super) fn shares_connection(graph: &JobGraph, source: &SourceSpec) -> bool {
-    let alike = sources(graph).filter(|other| other.table.connector == source.table.connector);
-    source.table.descriptor.shares_connection && alike.count() > 1
-}
-
 impl TaskEngine {
     /// For the leader: the least watermark of each alignment group here. It is empty if no other worker needs to know.
     #[must_use]

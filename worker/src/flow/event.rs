@@ -2,8 +2,8 @@
 
 use super::rounds::Rounds;
 use holdfast_common::CheckpointId;
-pub use holdfast_dataflow::rows::batch_bytes;
 use holdfast_dataflow::resnapshot::SnapshotMarker;
+pub use holdfast_dataflow::rows::batch_bytes;
 
 /// Marks the cut of a checkpoint.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -34,4 +34,3 @@ pub enum Signal {
     /// Nothing follows.
     End,
 }
-

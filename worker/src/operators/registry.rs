@@ -50,6 +50,8 @@ pub struct OperatorContext<'a> {
     pub held_changes: Arc<AtomicU64>,
     /// The time between two checkpoints while it holds any.
     pub held_interval: Duration,
+    /// How a file sink makes rows durable between barriers.
+    pub early_writes: holdfast_dataflow::connector::EarlyWrites,
     /// `None` if buffers are bounded by bytes alone.
     pub debloating: Option<Debloating>,
     /// Takes warnings for the user.

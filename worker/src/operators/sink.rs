@@ -5,7 +5,6 @@ mod budget;
 mod held;
 mod inherited;
 mod stored;
-mod upload_throttle;
 
 use super::OperatorFailure;
 use super::registry::{BuildError, OperatorContext, OperatorFactory};
@@ -14,27 +13,21 @@ use super::{
     ProcessingTime, RuntimeProperties, SnapshotError, TaskNotice, UpsertBuffer,
 };
 use crate::flow::debloat::WaitReason;
-use crate::flow::event::batch_bytes;
 use crate::state::{KeyedCapture, KeyedState, RestoredState};
 use held::{HeldChanges, OPEN_BYTES_MAX};
 use holdfast_common::CheckpointId;
-use holdfast_common::clock::SharedClock;
 use holdfast_common::inject::{self, bugs};
 use holdfast_common::limits::COMMITTABLES_PENDING_MAX;
-use holdfast_dataflow::connector::{
-    Committable, ConnectorError, PrepareJob, Readiness, SinkPace, SinkWriter,
-};
+use holdfast_dataflow::connector::{Committable, ConnectorError, Readiness, SinkWriter};
 use holdfast_dataflow::graph::TableSpec;
 use holdfast_dataflow::rows::Changelog;
 use holdfast_dataflow::rows::RowBatch;
 use holdfast_dataflow::warnings::{KEPT_KEYS, Warnings};
 use inherited::InheritedChanges;
-use parking_lot::Mutex;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use stored::HeldLayout;
-use upload_throttle::UploadThrottle;
 
 const RELEASED_EARLY: &str =
     "changes that were written before their checkpoint completed, and can stay after a failure";
@@ -124,8 +117,6 @@ pub struct SinkOperator {
     uncompleted: BTreeMap<CheckpointId, Option<Vec<Committable>>>,
     /// Rows handed to the writer.
     rows: Arc<AtomicU64>,
-    /// Of a sink that uploads at checkpoints. It is shared with the prepare job, which reports its end by that clock.
-    throttle: Option<(Arc<Mutex<UploadThrottle>>, SharedClock)>,
 }
 
 impl SinkOperator {
@@ -141,7 +132,6 @@ impl SinkOperator {
             ends_replay: false,
             uncompleted: BTreeMap::new(),
             rows,
-            throttle: None,
         }
     }
 
@@ -182,24 +172,12 @@ impl SinkOperator {
 
     fn write(&mut self, rows: &RowBatch) -> Result<(), OperatorError> {
         self.rows.fetch_add(rows.len() as u64, Ordering::Relaxed);
-        if let Some((throttle, clock)) = &self.throttle {
-            throttle.lock().on_write(batch_bytes(&rows.batch), clock.now_ms());
-        }
         let written = match &rows.kinds {
             _ if rows.is_empty() => Ok(()),
             None => self.writer.write(&rows.batch),
             Some(kinds) => self.writer.write_changelog(&rows.batch, kinds),
         };
         written.map_err(|e| self.failed("the sink failed to write rows", e))
-    }
-
-    /// Lets the throttle measure an upload. One that fails stays due.
-    fn measured(&self, job: PrepareJob) -> PrepareJob {
-        let Some((throttle, clock)) = self.throttle.clone() else {
-            return job;
-        };
-        throttle.lock().on_barrier(clock.now_ms());
-        Box::new(move || job().inspect(|_| throttle.lock().on_uploaded(clock.now_ms())))
     }
 
     /// A permanent error is one that a dry run meets again, and a dry run writes only to sinks that stage their output. The
@@ -324,13 +302,14 @@ impl Operator for SinkOperator {
         self.end_replay_if_due()?;
         let buffer_due = self.upserts.as_mut().and_then(|upserts| upserts.tick(now_ms));
         let readiness = self.writer.poll(now_ms);
-        let (is_full, writer_due) = match readiness.map_err(|e| self.failed("the sink failed", e))? {
-            Readiness::Ready(due) => (false, due),
-            Readiness::Full => (true, None),
+        let (writer_wait, writer_due) = match readiness.map_err(|e| self.failed("the sink failed", e))? {
+            Readiness::Ready(due) => (None, due),
+            Readiness::Full => (Some(WaitReason::Full), None),
+            Readiness::Throttled(pause) => (Some(WaitReason::Throttled(pause)), None),
         };
         if let Some(holding) = &mut self.holding {
             holding.now_ms = now_ms;
-            holding.is_writer_full = is_full;
+            holding.is_writer_full = writer_wait.is_some();
             if holding.holds && !self.writer.is_writing() {
                 holding.changes.on_writer_idle(now_ms);
             }
@@ -342,11 +321,7 @@ impl Operator for SinkOperator {
                 .changes
                 .pause(buffered_rows, now_ms)
                 .map(WaitReason::Throttled),
-            _ if is_full => Some(WaitReason::Full),
-            Some(holding) if holding.is_due() => None,
-            _ => (self.throttle.as_ref())
-                .and_then(|(throttle, _)| throttle.lock().pause(now_ms))
-                .map(WaitReason::Throttled),
+            _ => writer_wait,
         };
         Ok(OperatorPoll {
             wait,
@@ -388,7 +363,7 @@ impl Operator for SinkOperator {
         let keyed = sealed.unwrap_or(Ok(None)).map_err(SnapshotError::Failed)?;
         Ok(OperatorSnapshot {
             keyed,
-            prepare: Some(self.measured(job)),
+            prepare: Some(job),
             pending,
             sink: self.writer.state(),
             ..OperatorSnapshot::default()
@@ -443,21 +418,13 @@ impl OperatorFactory for TableSpec {
             memory_bytes: context.backend.memory_bytes.clone(),
             warnings: context.warnings.clone(),
         });
-        let throttle = (context.debloating)
-            .and_then(|debloating| debloating.upload_interval)
-            .filter(|_| properties.pace == SinkPace::Uploads)
-            .map(|interval| {
-                (
-                    Arc::new(Mutex::new(UploadThrottle::new(interval))),
-                    context.subtask.clock.clone(),
-                )
-            });
         // A table whose changes are held is ahead only of the restored ones, and of a backfill.
         let ends_replay = context.subtask.is_replaying && self.guarantee.holds();
         let mut writer = sink.writer(context.subtask)?;
         if let Some(debloating) = context.debloating {
             writer.debloat(debloating.target);
         }
+        writer.write_early(context.early_writes);
         Ok(Box::new(SinkOperator {
             stages_output: properties.stages_output,
             upserts: takes_upserts.then(|| {
@@ -470,7 +437,6 @@ impl OperatorFactory for TableSpec {
             }),
             holding,
             ends_replay,
-            throttle,
             ..SinkOperator::new(writer, properties.commits, context.written)
         }))
     }
@@ -481,6 +447,7 @@ mod tests {
     #![allow(clippy::unwrap_used)]
     use super::*;
     use arrow::record_batch::RecordBatch;
+    use holdfast_dataflow::connector::PrepareJob;
 
     struct Nothing;
 

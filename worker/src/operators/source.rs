@@ -227,7 +227,7 @@ impl SourceHead {
         if let Some(step) = self.held.pop_front() {
             return Ok(step);
         }
-        if self.marks.all_paused() {
+        if self.marks.all_paused() || self.alignment.as_ref().is_some_and(AlignedSubtask::is_paused) {
             // This is no wait for input, so the subtask does not become idle.
             return Ok(SourceStep::Wait(self.wait(PAUSE_WAIT)));
         }
@@ -307,6 +307,7 @@ impl SourceHead {
                 batch_rows.min(alignment.rows_max(split, marks.is_finished(split)))
             }),
             is_paused: marks.is_paused(split),
+            is_aligned: alignment.is_some(),
         })
     }
 
@@ -330,6 +331,7 @@ impl SourceHead {
             now_ms,
             waited_ms: self.waited_ms,
         };
+        self.holder.is_aligned = self.alignment.is_some();
         self.holder.sample(clock, &self.marks, &*self.reader, self.idle);
         if combined > self.emitted_ms {
             self.emitted_ms = combined;

@@ -3,7 +3,7 @@
 
 use super::{END_WATERMARK, NO_WATERMARK};
 use std::collections::{BTreeMap, BTreeSet};
-use std::ops::Bound::{Excluded, Unbounded};
+use std::ops::Bound::{Excluded, Included};
 use std::time::Duration;
 
 /// A split that may bring more.
@@ -48,6 +48,8 @@ pub struct SplitWatermarks {
     reached_ms: i64,
     /// Watermark alignment pauses the splits that are beyond this.
     limit_ms: i64,
+    /// When the limit was last set.
+    limited_at_ms: u64,
 }
 
 /// One split's part in the subtask's watermark.
@@ -79,6 +81,7 @@ impl SplitWatermarks {
             idle_timeout_ms,
             reached_ms: NO_WATERMARK,
             limit_ms: END_WATERMARK,
+            limited_at_ms: 0,
         }
     }
 
@@ -210,7 +213,15 @@ impl SplitWatermarks {
     /// Pauses the splits whose watermark is beyond a limit, and resumes the others. A pause does not count as silence.
     pub fn pause_beyond(&mut self, limit_ms: i64, now_ms: u64) {
         let former_ms = std::mem::replace(&mut self.limit_ms, limit_ms);
-        let beyond = (Excluded((limit_ms.min(former_ms), usize::MAX)), Unbounded);
+        // The time stands still while the subtask is busy, and thousands of files may be paused.
+        let until_ms = match std::mem::replace(&mut self.limited_at_ms, now_ms) == now_ms {
+            true => former_ms,
+            false => END_WATERMARK,
+        };
+        let beyond = (
+            Excluded((limit_ms.min(former_ms), usize::MAX)),
+            Included((until_ms, usize::MAX)),
+        );
         for (_, number) in self.by_mark.range(beyond) {
             if let Some(split) = self.live.get_mut(number) {
                 split.last_active_ms = now_ms;

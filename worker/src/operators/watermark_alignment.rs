@@ -4,6 +4,9 @@
 //! The subtasks of one worker share a group in memory. Only the least watermark of the other workers comes from the leader.
 //! A subtask's *position* is its watermark, rounded down to a quarter of the drift, and each new position is published at once.
 //! So the slowest subtask is normally released before it gets to its limit, and no timer bounds the rate of a backfill.
+//!
+//! Subtasks that share a connection are paused together, since a pause of one stops the others. They go on while one of them
+//! has its group's least position, so the groups never wait for each other.
 
 #[cfg(test)]
 mod tests;
@@ -15,7 +18,7 @@ use holdfast_dataflow::watermark_alignment::WatermarkAlignment;
 use parking_lot::Mutex;
 use std::collections::BTreeMap;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicI64, Ordering::Relaxed};
+use std::sync::atomic::{AtomicBool, AtomicI64, Ordering::Relaxed};
 
 /// More positions for each drift would cost more messages, and fewer would pause the slowest subtask sooner.
 const POSITIONS_PER_DRIFT: i64 = 4;
@@ -27,6 +30,43 @@ const FIRST_ROW_WAIT_MS: u64 = 5_000;
 #[derive(Clone, Default)]
 pub struct AlignmentGroups {
     groups: BTreeMap<String, Arc<AlignmentGroup>>,
+    connections: Arc<Mutex<BTreeMap<usize, Arc<SharedConnection>>>>,
+}
+
+/// Where a subtask is in its group.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum GroupPlace {
+    /// The group waits for it.
+    Last,
+    /// It is within its drift, idle or finished.
+    Within,
+    Ahead,
+}
+
+/// The subtasks that read from one connection.
+#[derive(Default)]
+struct SharedConnection {
+    members: Mutex<Vec<(GroupPlace, Wake)>>,
+    is_paused: AtomicBool,
+}
+
+impl SharedConnection {
+    fn set_place(&self, member: usize, place: GroupPlace) {
+        let mut members = self.members.lock();
+        members[member].0 = place;
+        let has = |wanted: GroupPlace| members.iter().any(|(place, _)| *place == wanted);
+        let is_paused = has(GroupPlace::Ahead) && !has(GroupPlace::Last);
+        if self.is_paused.swap(is_paused, Relaxed) != is_paused {
+            members.iter().for_each(|(_, wake)| wake.wake());
+        }
+    }
+}
+
+/// One subtask's share of a connection.
+struct ConnectionShare {
+    connection: Arc<SharedConnection>,
+    member: usize,
+    place: GroupPlace,
 }
 
 struct AlignmentGroup {
@@ -55,6 +95,20 @@ impl GroupPositions {
 }
 
 impl AlignmentGroup {
+    fn new(drift_ms: i64, request_report: Option<&Wake>) -> Arc<Self> {
+        let remote_ms = request_report.map_or(END_WATERMARK, |_| NO_WATERMARK);
+        Arc::new(Self {
+            step_ms: (drift_ms / POSITIONS_PER_DRIFT).max(1),
+            least_ms: AtomicI64::new(remote_ms),
+            positions: Mutex::new(GroupPositions {
+                members: Vec::new(),
+                remote_ms,
+                is_report_requested: false,
+            }),
+            request_report: request_report.cloned(),
+        })
+    }
+
     fn update(&self, change: impl FnOnce(&mut GroupPositions)) {
         let mut positions = self.positions.lock();
         let before_ms = positions.local_ms();
@@ -81,28 +135,43 @@ impl AlignmentGroups {
         let group = |source: &&WatermarkAlignment| {
             let members = sources.iter().filter(|other| other.group == source.group);
             let drift_ms = members.map(|member| member.max_drift_ms).min().unwrap_or(0);
-            let remote_ms = request_report.map_or(END_WATERMARK, |_| NO_WATERMARK);
-            let group = AlignmentGroup {
-                step_ms: (drift_ms / POSITIONS_PER_DRIFT).max(1),
-                least_ms: AtomicI64::new(remote_ms),
-                positions: Mutex::new(GroupPositions {
-                    members: Vec::new(),
-                    remote_ms,
-                    is_report_requested: false,
-                }),
-                request_report: request_report.cloned(),
-            };
-            (source.group.clone(), Arc::new(group))
+            (
+                source.group.clone(),
+                AlignmentGroup::new(drift_ms, request_report),
+            )
         };
         Self {
             groups: sources.iter().map(group).collect(),
+            connections: Arc::default(),
         }
     }
 
-    /// Adds a subtask of one of the sources. It holds its group back until it has a position.
+    /// Adds a subtask of a source with a watermark. It holds its group back until it has a position. One without a group joins
+    /// only if it has a shared `connection`: it must not become idle while that is paused.
     #[must_use]
-    pub fn join(&self, source: &WatermarkAlignment, wake: Wake) -> Option<AlignedSubtask> {
-        let group = Arc::clone(self.groups.get(&source.group)?);
+    pub fn join(
+        &self,
+        source: Option<&WatermarkAlignment>,
+        connection: Option<usize>,
+        wake: Wake,
+    ) -> Option<AlignedSubtask> {
+        let group = match source {
+            Some(source) => Arc::clone(self.groups.get(&source.group)?),
+            None if connection.is_some() && !self.groups.is_empty() => AlignmentGroup::new(i64::MAX, None),
+            None => return None,
+        };
+        let share = connection.map(|id| {
+            let connection = Arc::clone(self.connections.lock().entry(id).or_default());
+            let mut members = connection.members.lock();
+            let (member, place) = (members.len(), GroupPlace::Within);
+            members.push((place, wake.clone()));
+            drop(members);
+            ConnectionShare {
+                connection,
+                member,
+                place,
+            }
+        });
         let mut member = 0;
         group.update(|positions| {
             member = positions.members.len();
@@ -111,7 +180,8 @@ impl AlignmentGroups {
         Some(AlignedSubtask {
             group,
             member,
-            max_drift_ms: Some(source.max_drift_ms),
+            share,
+            max_drift_ms: source.map(|source| source.max_drift_ms),
             position_ms: NO_WATERMARK,
             started_ms: None,
             awaits_first_rows: true,
@@ -145,7 +215,8 @@ impl AlignmentGroups {
 pub struct AlignedSubtask {
     group: Arc<AlignmentGroup>,
     member: usize,
-    /// `None` if it is never paused.
+    share: Option<ConnectionShare>,
+    /// `None` if its table has no group.
     max_drift_ms: Option<i64>,
     position_ms: i64,
     started_ms: Option<u64>,
@@ -157,14 +228,10 @@ pub struct AlignedSubtask {
 }
 
 impl AlignedSubtask {
-    /// From now on the group waits for it, and it does not wait for the group.
-    pub fn never_pause(&mut self) {
-        self.max_drift_ms = None;
-    }
-
     /// The group does not wait for it until it advances again.
     pub fn leave(&mut self) {
         self.publish(END_WATERMARK);
+        self.share_place(END_WATERMARK);
     }
 
     /// Publishes the subtask's position. Returns whether that has changed.
@@ -175,7 +242,32 @@ impl AlignedSubtask {
             NO_WATERMARK if !self.awaits_first_rows => END_WATERMARK,
             least_ms => least_ms.saturating_sub(least_ms.rem_euclid(self.group.step_ms)),
         };
-        self.publish(position_ms)
+        let has_changed = self.publish(position_ms);
+        if self.share.is_some() {
+            self.share_place(marks.least_ms(true));
+        }
+        has_changed
+    }
+
+    fn share_place(&mut self, watermark_ms: i64) {
+        let (Some(share), Some(drift_ms)) = (&mut self.share, self.max_drift_ms) else {
+            return;
+        };
+        let least_ms = self.group.least_ms.load(Relaxed);
+        let place = match self.position_ms {
+            END_WATERMARK => GroupPlace::Within,
+            position_ms if position_ms <= least_ms => GroupPlace::Last,
+            _ if watermark_ms > least_ms.saturating_add(drift_ms) => GroupPlace::Ahead,
+            _ => GroupPlace::Within,
+        };
+        if std::mem::replace(&mut share.place, place) != place {
+            share.connection.set_place(share.member, place);
+        }
+    }
+
+    /// Whether its connection is paused, and with that all of its splits.
+    pub(super) fn is_paused(&self) -> bool {
+        (self.share.as_ref()).is_some_and(|share| share.connection.is_paused.load(Relaxed))
     }
 
     fn publish(&mut self, position_ms: i64) -> bool {
@@ -190,8 +282,11 @@ impl AlignedSubtask {
     /// The watermark beyond which a split is paused.
     pub(super) fn limit_ms(&self) -> i64 {
         let least_ms = self.group.least_ms.load(Relaxed);
-        self.max_drift_ms
-            .map_or(END_WATERMARK, |drift_ms| least_ms.saturating_add(drift_ms))
+        match self.max_drift_ms.filter(|_| self.share.is_none()) {
+            Some(drift_ms) => least_ms.saturating_add(drift_ms),
+            None if self.is_paused() => NO_WATERMARK,
+            None => END_WATERMARK,
+        }
     }
 
     /// The rows that a poll may take of a split. A reader that cannot choose asks for its first split, even after its end.

@@ -41,6 +41,8 @@ pub struct HolderTracker {
     stalled: Option<StalledWatermark>,
     /// The greatest watermark of any split, and when it was first seen.
     furthest: Option<(i64, u64)>,
+    /// The subtask has an alignment group.
+    pub is_aligned: bool,
 }
 
 #[derive(Debug, Clone, Copy)]
@@ -93,7 +95,18 @@ impl HolderTracker {
             .filter(|before| !is_idle && !is_paused && before.position() == now.position());
         let first = *self.stalled.insert(before.unwrap_or(now));
         let age_ms = clock.now_ms.saturating_sub(first.since.now_ms);
-        let cause = (age_ms >= HELD_MS).then(|| cause(&first, &now, reader)).flatten();
+        // An aligned subtask reads the split that is furthest behind, if it can.
+        let reads_others = self.is_aligned
+            && self
+                .furthest
+                .is_some_and(|(known_ms, _)| known_ms < marks.furthest_ms());
+        let is_queued = reads_others
+            && now
+                .slowest
+                .is_some_and(|slowest| slowest.watermark_ms < marks.furthest_ms());
+        let cause = (age_ms >= HELD_MS)
+            .then(|| cause(&first, &now, reader).or(is_queued.then_some(StallCause::Queued)))
+            .flatten();
         let holder = cause.map(|cause| SlowestSplit {
             split: now
                 .slowest

@@ -140,7 +140,7 @@ impl<T: AsyncTable> SinkWriter for AsyncWriter<T> {
             Readiness::Ready(flush_due) => {
                 Ok(Readiness::Ready(flush_due.into_iter().chain(release_due).min()))
             }
-            Readiness::Full => {
+            Readiness::Full | Readiness::Throttled(_) => {
                 // The rows that the held ones wait for cannot arrive meanwhile.
                 self.holding_since_ms = None;
                 Ok(Readiness::Full)

@@ -5,7 +5,7 @@ use super::names::{self, WriterNames};
 use super::output::SinkOptions;
 use super::part::{FirstFailure, PartFile, PartWriter, checksum};
 use super::rolling;
-use super::writeback::Writeback;
+use super::writeback::{UnfinishedSync, Writeback};
 use crate::io_error;
 use crate::partition::split_folder;
 use arrow::record_batch::RecordBatch;
@@ -13,8 +13,8 @@ use holdfast_common::inject::{self, bugs, points};
 use holdfast_common::markers::COMMITTED_ROWS_LOST;
 use holdfast_common::{AttemptId, CheckpointId, JobId};
 use holdfast_dataflow::connector::{
-    CommitScope, Committable, ConnectorError, ConnectorErrorKind, PrepareJob, Readiness, RowKind, Sink,
-    SinkContext, SinkPace, SinkProperties, SinkWriter,
+    CommitScope, Committable, ConnectorError, ConnectorErrorKind, EarlyWrites, PrepareJob, Readiness,
+    RowKind, Sink, SinkContext, SinkPace, SinkProperties, SinkWriter,
 };
 use holdfast_storage::output_directory::mount_of;
 use rustix::fs::{CWD, RenameFlags};
@@ -23,7 +23,6 @@ use std::collections::BTreeSet;
 use std::fs::File;
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex, PoisonError};
-use std::time::Duration;
 
 const VERSION: u32 = 1;
 
@@ -410,12 +409,14 @@ struct LocalWriter {
 }
 
 impl SinkWriter for LocalWriter {
-    fn debloat(&mut self, target: Duration) {
-        self.writeback.debloat(target);
+    fn write_early(&mut self, terms: EarlyWrites) {
+        if terms.next_checkpoint.is_some() {
+            self.writeback.set_budget(terms.budget);
+        }
     }
 
     fn poll(&mut self, _now_ms: u64) -> Result<Readiness, ConnectorError> {
-        Ok(self.writeback.poll(&mut self.parts))
+        self.writeback.poll(&mut self.parts)
     }
 
     fn write(&mut self, rows: &RecordBatch) -> Result<(), ConnectorError> {
@@ -427,7 +428,9 @@ impl SinkWriter for LocalWriter {
     }
 
     fn prepare(&mut self, checkpoint: CheckpointId) -> Result<PrepareJob, ConnectorError> {
+        let row_bytes = self.parts.open_row_bytes();
         let parts = self.parts.take()?;
+        let unfinished = self.writeback.begin(row_bytes, parts.len());
         let mut job = PrepareTask {
             directory: self.directory.clone(),
             mount: self.mount.clone(),
@@ -439,7 +442,7 @@ impl SinkWriter for LocalWriter {
             failure: self.parts.failure.clone(),
             sync: self.sync,
         };
-        Ok(Box::new(move || job.run()))
+        Ok(Box::new(move || job.run(&unfinished)))
     }
 }
 
@@ -457,12 +460,16 @@ struct PrepareTask {
 }
 
 impl PrepareTask {
-    fn run(&mut self) -> Result<Vec<Committable>, ConnectorError> {
+    fn run(&mut self, unfinished: &UnfinishedSync) -> Result<Vec<Committable>, ConnectorError> {
         let parts = std::mem::take(&mut self.parts);
         if parts.is_empty() {
             return Ok(Vec::new());
         }
-        let result = self.make_durable(parts);
+        if !parts.iter().all(PartFile::is_open) {
+            unfinished.wait_for_earlier();
+            self.failure.check()?;
+        }
+        let result = unfinished.measure(|| self.make_durable(parts));
         if let Err(error) = &result {
             self.failure.set(error);
         }

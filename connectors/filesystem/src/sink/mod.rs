@@ -1,6 +1,7 @@
 //! The `filesystem` sink: exactly-once output to a local directory, HDFS or an object store.
 //!
 //! `part` writes rows to temporary files. `local` and `object` make them durable at the barrier and visible at the commit.
+//! `writeback` and `uploader` do most of the former between barriers.
 //! `rolling` wraps either one, and merges small files before they become visible. `partition_commit` writes success files.
 
 pub(crate) mod commit_trigger;
@@ -15,6 +16,7 @@ mod partition_commit;
 mod rolling;
 #[cfg(test)]
 pub(crate) mod tests;
+mod uploader;
 mod writeback;
 
 use super::path::{self, TablePath};

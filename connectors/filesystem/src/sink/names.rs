@@ -156,7 +156,7 @@ pub(crate) fn unknown_cut(path: &str, restored: CheckpointId) -> ConnectorError 
 pub(crate) struct PartName {
     /// Who wrote it.
     pub(crate) attempt: AttemptId,
-    /// The checkpoint it was prepared for; none while it is being written.
+    /// No earlier complete checkpoint has its rows, and all from this one on do. None while it is being written.
     pub(crate) checkpoint: Option<CheckpointId>,
 }
 

@@ -1,5 +1,5 @@
-//! The `filesystem` sink on stores. Output is buffered in a temporary file, and uploaded at the barrier. It becomes visible when
-//! the checkpoint is complete: an object store then completes the multipart upload, and HDFS renames a hidden file.
+//! The `filesystem` sink on stores. Output is written to a temporary file, and uploaded when that is closed. It becomes visible
+//! when the checkpoint is complete: an object store then completes the multipart upload, and HDFS renames a hidden file.
 //!
 //! Uploads of abandoned attempts stay invisible. A lifecycle rule of the store removes them, and a recovery the hidden files.
 
@@ -8,17 +8,17 @@ use super::object_commit::complete_all;
 use super::output::SinkOptions;
 use super::part::{PartFile, PartWriter};
 use super::rolling;
+use super::uploader::Uploader;
 use crate::io_error;
 use crate::path::{TableStore, require_level};
 use arrow::record_batch::RecordBatch;
 use bytes::Bytes;
-use futures::future::join_all;
 use holdfast_common::limits::{SINK_PART_BYTES, STORAGE_BYTES_PER_SECOND_MIN, STORAGE_DEADLINE};
 use holdfast_common::location::StoreKind;
 use holdfast_common::{AttemptId, CheckpointId, JobId};
 use holdfast_dataflow::connector::{
-    CommitScope, Committable, ConnectorError, ConnectorErrorKind, PrepareJob, RowKind, Sink, SinkContext,
-    SinkPace, SinkProperties, SinkWriter,
+    CommitScope, Committable, ConnectorError, ConnectorErrorKind, EarlyWrites, PrepareJob, Readiness,
+    RowKind, Sink, SinkContext, SinkPace, SinkProperties, SinkWriter,
 };
 use holdfast_runtime::io_pool::{self, IoPoolError};
 use holdfast_storage::object_store::multipart::MultipartStore;
@@ -27,17 +27,18 @@ use holdfast_storage::object_store::{self, MultipartId, ObjectStoreExt as _, Put
 use holdfast_storage::{ObjectLocation, StoreRefusal};
 use serde::{Deserialize, Serialize};
 use std::os::unix::fs::FileExt;
-use std::sync::{Arc, Mutex, PoisonError};
-use std::time::{Duration, Instant};
+use std::path::PathBuf;
+use std::sync::Arc;
+use std::time::Duration;
 
 const VERSION: u32 = 1;
 
-/// How long one checkpoint's uploads may take: what is done stays done, the rest goes with the next checkpoint. Well below the
-/// deadline after which a task fails.
-const UPLOAD_TIME_PER_CHECKPOINT: Duration = Duration::from_secs(300);
-
-/// Files that are uploaded concurrently: many partitions make many small files. Each holds one part in memory.
-const CONCURRENT_UPLOADS: usize = 8;
+/// The deadline of a part doubles with each failure of its upload, so many times. It then suffices for 15 kB a second.
+const DEADLINE_DOUBLINGS_MAX: u32 = 5;
+/// The free space for temporary files is looked up after rows of this size.
+const DISK_CHECK_BYTES: u64 = 4 << 20;
+/// A writer's temporary files take at most this part of the space that is still free, so any number of writers leave some.
+const FREE_SPACE_DIVISOR: u64 = 4;
 
 /// A checked sink table.
 pub(super) struct ObjectSink {
@@ -101,7 +102,7 @@ impl Sink for ObjectSink {
             stages_output: true,
             retracts_output: true,
             rejects_rows: false,
-            pace: SinkPace::Uploads,
+            pace: SinkPace::Writes,
             shared_directory: None,
             location: Some(self.url.clone()),
         }
@@ -121,13 +122,16 @@ impl Sink for ObjectSink {
             context.subtask,
             self.output.extension,
         );
-        let parts = PartWriter::new(context.tmp_dir, names.clone(), self.output.clone());
         Ok(Box::new(ObjectWriter {
-            target,
+            parts: PartWriter::new(context.tmp_dir.clone(), names.clone(), self.output.clone()),
             names,
-            subtask: context.subtask,
-            parts,
-            waiting: Arc::default(),
+            output: self.output.clone(),
+            tmp_dir: context.tmp_dir.clone(),
+            uploader: Uploader::new(target, context),
+            early: EarlyFiles::Kept,
+            named: 0,
+            unchecked_bytes: 0,
+            is_disk_short: false,
         }))
     }
 
@@ -182,27 +186,17 @@ impl ObjectTarget {
         }
     }
 
-    /// Uploads files concurrently, and returns their records in the same order.
-    fn upload_all(
-        self: &Arc<Self>,
-        files: &[ClosedPart],
-    ) -> Result<Vec<Result<Vec<u8>, ConnectorError>>, ConnectorError> {
-        let (target, files) = (self.clone(), files.to_vec());
-        // Each step of an upload has its own timeout. The caller keeps the last reference to each temporary file.
-        let uploads = io_pool::block_on(Duration::MAX, move || async move {
-            join_all(files.iter().map(|file| target.upload(file))).await
-        });
-        uploads.map_err(|e| ConnectorError::io(request_failed(e)))
-    }
-
-    /// Uploads a file so that it is durable and not visible, and returns its record.
-    async fn upload(&self, file: &ClosedPart) -> Result<Vec<u8>, ConnectorError> {
+    /// Uploads a file so that it is durable and not visible, and returns its record. Each step has its own deadline, which grows
+    /// with the `failures` before: the store may only be slow.
+    pub(super) async fn upload(&self, file: &ClosedPart, failures: u32) -> Result<Vec<u8>, ConnectorError> {
+        let deadline = part_deadline(file.part.size.min(SINK_PART_BYTES as u64))
+            * (1 << failures.min(DEADLINE_DOUBLINGS_MAX));
         if self.output.stages(&file.part) {
-            return rolling::piece_record(self.upload_hidden(file).await?, &file.part);
+            return rolling::piece_record(self.upload_hidden(file, deadline).await?, &file.part);
         }
         let (upload, parts) = match &self.location.multipart {
-            Some(multipart) => self.upload_incomplete(multipart.as_ref(), file).await?,
-            None => (self.upload_hidden(file).await?, Vec::new()),
+            Some(multipart) => self.upload_incomplete(multipart.as_ref(), file, deadline).await?,
+            None => (self.upload_hidden(file, deadline).await?, Vec::new()),
         };
         let prepared = PreparedUpload {
             v: VERSION,
@@ -225,13 +219,14 @@ impl ObjectTarget {
         &self,
         multipart: &dyn MultipartStore,
         file: &ClosedPart,
+        deadline: Duration,
     ) -> Result<(MultipartId, Vec<String>), ConnectorError> {
         let path = self.path(&file.name)?;
         let upload = upload_step(STORAGE_DEADLINE, multipart.create_multipart(&path))
             .await?
             .map_err(|e| self.upload_error("begin the upload of", &file.name, &e))?;
         let put = |index, body| multipart.put_part(&path, &upload, index, body);
-        let parts = self.upload_parts(file, put).await;
+        let parts = self.upload_parts(file, deadline, put).await;
         if parts.is_err() {
             // Best effort: an upload that stays costs space, nothing else.
             let _ = upload_step(STORAGE_DEADLINE, multipart.abort_multipart(&path, &upload)).await;
@@ -240,27 +235,27 @@ impl ObjectTarget {
     }
 
     /// Writes a whole file under its hidden name, and returns that.
-    async fn upload_hidden(&self, file: &ClosedPart) -> Result<String, ConnectorError> {
+    async fn upload_hidden(&self, file: &ClosedPart, deadline: Duration) -> Result<String, ConnectorError> {
         let path = self.path(&file.hidden_name)?;
         let failed = |e: object_store::Error| self.upload_error("write", &file.hidden_name, &e);
         if file.part.size <= SINK_PART_BYTES as u64 {
             let body = read_range(file.part.clone(), 0, file.part.size).await?;
             let request = self.location.store.put(&path, PutPayload::from_bytes(body));
-            upload_step(part_deadline(file.part.size), request)
-                .await?
-                .map_err(failed)?;
+            upload_step(deadline, request).await?.map_err(failed)?;
             return Ok(file.hidden_name.clone());
         }
         let begun = upload_step(STORAGE_DEADLINE, self.location.store.put_multipart(&path)).await?;
         let mut upload = begun.map_err(failed)?;
-        let written = self.upload_parts(file, |_, body| upload.put_part(body)).await;
+        let written = self
+            .upload_parts(file, deadline, |_, body| upload.put_part(body))
+            .await;
         if let Err(error) = written {
             // Best effort: the next recovery removes what stays.
             let _ = upload_step(STORAGE_DEADLINE, upload.abort()).await;
             return Err(error);
         }
         // The last part may still be on its way.
-        let closed = upload_step(part_deadline(SINK_PART_BYTES as u64), upload.complete()).await?;
+        let closed = upload_step(deadline, upload.complete()).await?;
         closed.map_err(failed)?;
         Ok(file.hidden_name.clone())
     }
@@ -269,6 +264,7 @@ impl ObjectTarget {
     async fn upload_parts<T, F: Future<Output = object_store::Result<T>>>(
         &self,
         file: &ClosedPart,
+        deadline: Duration,
         mut put: impl FnMut(usize, PutPayload) -> F,
     ) -> Result<Vec<T>, ConnectorError> {
         let mut results = Vec::new();
@@ -277,7 +273,7 @@ impl ObjectTarget {
             let length = (file.part.size - offset).min(SINK_PART_BYTES as u64);
             let body = read_range(file.part.clone(), offset, length).await?;
             let request = put(results.len(), PutPayload::from_bytes(body));
-            let result = upload_step(part_deadline(length), request).await?;
+            let result = upload_step(deadline, request).await?;
             results.push(result.map_err(|e| self.upload_error("upload", &file.name, &e))?);
             offset += length;
         }
@@ -303,125 +299,129 @@ async fn read_range(part: Arc<PartFile>, offset: u64, length: u64) -> Result<Byt
 
 /// A file to be uploaded.
 #[derive(Clone)]
-struct ClosedPart {
-    checkpoint: CheckpointId,
+pub(super) struct ClosedPart {
     /// Its names below the sink's path: when it is committed, and until then in a store that renames or if it is staged.
     name: String,
     hidden_name: String,
-    part: Arc<PartFile>,
+    pub(super) part: Arc<PartFile>,
+}
+
+/// What becomes of the files that are closed before a barrier.
+#[derive(Clone, Copy)]
+enum EarlyFiles {
+    /// They wait for the barrier.
+    Kept,
+    /// They are uploaded, and their names have this checkpoint: the one after the last barrier. The next barrier may have a
+    /// greater number, but no checkpoint between the two can complete, so a recovery decides the same for either.
+    Uploaded(CheckpointId),
+    /// No checkpoint follows.
+    Deleted,
 }
 
 struct ObjectWriter {
-    target: Arc<ObjectTarget>,
     names: WriterNames,
-    subtask: u32,
+    output: Arc<SinkOptions>,
+    tmp_dir: PathBuf,
     parts: PartWriter,
-    /// Uploads that are due. An outage of the store leaves them here for the next checkpoint, so that the job lives on.
-    waiting: Arc<Mutex<UploadQueue>>,
+    uploader: Arc<Uploader>,
+    early: EarlyFiles,
+    /// Files that were queued since the last barrier.
+    named: usize,
+    /// Of the rows since the free space was looked up.
+    unchecked_bytes: u64,
+    is_disk_short: bool,
 }
 
-#[derive(Default)]
-struct UploadQueue {
-    closed: Vec<ClosedPart>,
-    done: Vec<Committable>,
+impl ObjectWriter {
+    fn name(&mut self, parts: Vec<PartFile>, checkpoint: CheckpointId) -> Vec<ClosedPart> {
+        let first = self.named;
+        self.named += parts.len();
+        let named = parts.into_iter().zip(first..).map(|(part, index)| ClosedPart {
+            name: format!("{}{}", part.folder, self.names.committed(checkpoint, index)),
+            hidden_name: match self.output.stages(&part) {
+                true => self.names.piece(part.number),
+                // Outside of its partition, which a recovery then need not visit.
+                false => self.names.pending(part.number, checkpoint),
+            },
+            part: Arc::new(part),
+        });
+        named.collect()
+    }
+
+    /// Returns whether the open files take so much of the disk that they are due. A disk that does not answer limits nothing.
+    fn check_disk(&mut self) -> bool {
+        if self.unchecked_bytes < DISK_CHECK_BYTES && !self.is_disk_short {
+            return false;
+        }
+        self.unchecked_bytes = 0;
+        let free = rustix::fs::statvfs(&self.tmp_dir).map(|disk| disk.f_bavail.saturating_mul(disk.f_frsize));
+        let share = (free.unwrap_or(u64::MAX) / FREE_SPACE_DIVISOR).max(2 * DISK_CHECK_BYTES);
+        let open_bytes = self.parts.open_file_bytes();
+        self.is_disk_short = open_bytes + self.uploader.waiting_file_bytes() > share;
+        open_bytes > share / 2
+    }
 }
 
 impl SinkWriter for ObjectWriter {
+    fn write_early(&mut self, terms: EarlyWrites) {
+        self.uploader.set_budget(terms.budget);
+        self.early = terms
+            .next_checkpoint
+            .map_or(EarlyFiles::Deleted, EarlyFiles::Uploaded);
+    }
+
+    fn poll(&mut self, _now_ms: u64) -> Result<Readiness, ConnectorError> {
+        let checkpoint = match self.early {
+            EarlyFiles::Kept => return Ok(Readiness::Ready(None)),
+            EarlyFiles::Uploaded(checkpoint) => Some(checkpoint),
+            EarlyFiles::Deleted => None,
+        };
+        let is_due = self.check_disk()
+            || self
+                .uploader
+                .is_due(self.parts.open_row_bytes(), self.parts.open_files());
+        if is_due && checkpoint.is_none() {
+            self.parts.take()?;
+        } else if is_due && self.parts.may_close_early() {
+            self.parts.close_open()?;
+        }
+        let closed = self.parts.take_closed();
+        if let Some(checkpoint) = checkpoint.filter(|_| !closed.is_empty()) {
+            let files = self.name(closed, checkpoint);
+            self.uploader.add(files, None);
+        }
+        self.uploader.poll(
+            self.parts.open_row_bytes(),
+            self.parts.open_files(),
+            self.is_disk_short,
+        )
+    }
+
     fn write(&mut self, rows: &RecordBatch) -> Result<(), ConnectorError> {
-        self.parts.write(rows, &[])
+        self.write_changelog(rows, &[])
     }
 
     fn write_changelog(&mut self, rows: &RecordBatch, kinds: &[RowKind]) -> Result<(), ConnectorError> {
-        self.parts.write(rows, kinds)
+        let former_bytes = self.parts.open_row_bytes();
+        self.parts.write(rows, kinds)?;
+        self.unchecked_bytes += self.parts.open_row_bytes() - former_bytes;
+        Ok(())
     }
 
     fn prepare(&mut self, checkpoint: CheckpointId) -> Result<PrepareJob, ConnectorError> {
         let parts = self.parts.take()?;
-        let (target, waiting, subtask) = (self.target.clone(), self.waiting.clone(), self.subtask);
-        let named: Vec<_> = parts
-            .into_iter()
-            .enumerate()
-            .map(|(index, part)| ClosedPart {
-                checkpoint,
-                name: format!("{}{}", part.folder, self.names.committed(checkpoint, index)),
-                hidden_name: match target.output.stages(&part) {
-                    true => self.names.piece(part.number),
-                    // Outside of its partition, which a recovery then need not visit.
-                    false => self.names.pending(part.number, checkpoint),
-                },
-                part: Arc::new(part),
-            })
-            .collect();
-        let mut queue = Some(named);
-        // An earlier job may hold the lock for as long as its uploads take; this thread must not wait for it.
-        if let Ok(mut free) = self.waiting.try_lock() {
-            free.closed.extend(queue.take().into_iter().flatten());
+        let files = self.name(parts, checkpoint);
+        self.uploader.add(files, Some(checkpoint));
+        self.named = 0;
+        if let EarlyFiles::Uploaded(next) = &mut self.early {
+            debug_assert!(
+                *next <= checkpoint,
+                "a name must not have a later checkpoint than its barrier"
+            );
+            *next = CheckpointId(checkpoint.0 + 1);
         }
-        let rest = PendingUploads {
-            parts: queue.unwrap_or_default(),
-            waiting,
-        };
-        Ok(Box::new(move || rest.upload(&target, subtask)))
-    }
-}
-
-/// Parts that could not be queued when they were closed; they are queued when the job runs or is dropped.
-struct PendingUploads {
-    parts: Vec<ClosedPart>,
-    waiting: Arc<Mutex<UploadQueue>>,
-}
-
-impl PendingUploads {
-    fn upload(
-        mut self,
-        target: &Arc<ObjectTarget>,
-        subtask: u32,
-    ) -> Result<Vec<Committable>, ConnectorError> {
-        // Also the time for which an earlier job holds the lock.
-        let begun = Instant::now();
-        let mut guard = self.waiting.lock().unwrap_or_else(PoisonError::into_inner);
-        let waiting = &mut *guard;
-        waiting.closed.append(&mut self.parts);
-        while !waiting.closed.is_empty() {
-            if begun.elapsed() >= UPLOAD_TIME_PER_CHECKPOINT {
-                let left = waiting.closed.len();
-                return Err(ConnectorError::postponed(format!(
-                    "{left} files are still to be uploaded after {} s",
-                    UPLOAD_TIME_PER_CHECKPOINT.as_secs()
-                )));
-            }
-            let round = &waiting.closed[..waiting.closed.len().min(CONCURRENT_UPLOADS)];
-            let mut failure = None;
-            let mut at = 0;
-            for result in target.upload_all(round)? {
-                match result {
-                    Ok(data) => {
-                        let checkpoint = waiting.closed.remove(at).checkpoint;
-                        waiting.done.push(Committable {
-                            checkpoint,
-                            subtask,
-                            deadline: None,
-                            data,
-                        });
-                    }
-                    Err(error) => {
-                        failure.get_or_insert(error);
-                        at += 1;
-                    }
-                }
-            }
-            failure.map_or(Ok(()), Err)?;
-        }
-        Ok(std::mem::take(&mut waiting.done))
-    }
-}
-
-impl Drop for PendingUploads {
-    fn drop(&mut self) {
-        if !self.parts.is_empty() {
-            let mut waiting = self.waiting.lock().unwrap_or_else(PoisonError::into_inner);
-            waiting.closed.append(&mut self.parts);
-        }
+        let uploader = self.uploader.clone();
+        Ok(Box::new(move || uploader.finish(checkpoint)))
     }
 }
 
@@ -433,7 +433,7 @@ pub(super) fn wait<T: Send + 'static>(
     io_pool::block_on(deadline, move || work).map_err(|e| ConnectorError::io(request_failed(e)))
 }
 
-/// A step of an upload. After a timeout the next checkpoint repeats the upload.
+/// A step of an upload. After a timeout the upload is repeated.
 async fn upload_step<T>(timeout: Duration, request: impl Future<Output = T>) -> Result<T, ConnectorError> {
     let result = tokio::time::timeout(timeout, request).await;
     result.map_err(|_| ConnectorError::postponed(request_failed(IoPoolError::TimedOut(timeout))))

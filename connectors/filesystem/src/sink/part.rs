@@ -13,6 +13,7 @@ use arrow::error::ArrowError;
 use arrow::record_batch::RecordBatch;
 use holdfast_common::limits::SINK_BUFFER_BYTES;
 use holdfast_dataflow::connector::{Changelog, ConnectorError, RowKind};
+use holdfast_dataflow::rows::batch_bytes;
 use holdfast_formats::{BinaryEncoder, FileError, LineBatch, TextCodec};
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs::{File, OpenOptions};
@@ -71,6 +72,8 @@ pub(super) struct PartFile {
     pub(super) header_bytes: u64,
     pub(super) crc32c: u32,
     pub(super) rows: u64,
+    /// What its rows took in memory, which is the unit of the write budget.
+    pub(super) row_bytes: u64,
 }
 
 impl PartFile {
@@ -81,6 +84,11 @@ impl PartFile {
         }
         let opened = OpenOptions::new().read(true).append(true).open(&self.temp.path);
         Ok(work(&opened.map_err(|e| io_error("open", &self.temp.path, e))?))
+    }
+
+    /// Whether it has kept its descriptor, to which the kernel reports every failed write.
+    pub(super) fn is_open(&self) -> bool {
+        self.file.is_some()
     }
 
     /// Reads a file again that was closed in between: the kernel may have forgotten that writing it back has failed.
@@ -136,15 +144,12 @@ impl FirstFailure {
 #[derive(Default)]
 pub(super) struct UnsyncedFiles {
     pub(super) paths: BTreeSet<PathBuf>,
-    pub(super) bytes: usize,
 }
 
 impl UnsyncedFiles {
-    /// Leaves out a file without a descriptor: another sync could take an error that the barrier's must see.
     fn add(&mut self, part: &PartFile, former_size: u64) {
-        if part.size > former_size && part.file.is_some() {
+        if part.size > former_size {
             self.paths.insert(part.temp.path.clone());
-            self.bytes += (part.size - former_size) as usize;
         }
     }
 }
@@ -161,7 +166,11 @@ pub(super) struct PartWriter {
     /// See [`CHUNKS_MAX`].
     chunks: usize,
     closed: Vec<PartFile>,
-    pub(super) unsynced: UnsyncedFiles,
+    /// Files that were created since the last barrier.
+    files: usize,
+    /// See [`Self::open_row_bytes`].
+    row_bytes: u64,
+    unsynced: UnsyncedFiles,
     pub(super) failure: FirstFailure,
 }
 
@@ -170,6 +179,8 @@ pub(super) struct PartWriter {
 struct BufferedRows {
     batches: Vec<RecordBatch>,
     bytes: usize,
+    /// Their size without the unused parts of their buffers.
+    row_bytes: u64,
     rows: u32,
     /// Each folder's rows, counted through all batches.
     folders: BTreeMap<String, Vec<u32>>,
@@ -186,6 +197,8 @@ impl PartWriter {
             open: BTreeMap::new(),
             chunks: 0,
             closed: Vec::new(),
+            files: 0,
+            row_bytes: 0,
             unsynced: UnsyncedFiles::default(),
             failure: FirstFailure::default(),
         }
@@ -194,22 +207,69 @@ impl PartWriter {
     /// Without `kinds` all rows are new.
     pub(super) fn write(&mut self, rows: &RecordBatch, kinds: &[RowKind]) -> Result<(), ConnectorError> {
         self.failure.check()?;
+        let bytes = batch_bytes(rows) as u64;
+        self.row_bytes += bytes;
         let result = self
             .stored(rows, kinds)
             .and_then(|stored| match self.output.partitioning.is_none() {
-                true => self.write_to("", &stored),
-                false => self.gather(rows, stored),
+                true => self.write_to("", &stored, bytes.div_ceil(rows.num_rows().max(1) as u64)),
+                false => self.gather(rows, stored, bytes),
             });
         result.inspect_err(|error| self.failure.set(error))
     }
 
-    /// Everything that was written since the last call.
+    /// At a barrier: all files that were not taken yet.
     pub(super) fn take(&mut self) -> Result<Vec<PartFile>, ConnectorError> {
+        self.close_open()?;
+        self.files = 0;
+        Ok(self.take_closed())
+    }
+
+    /// The size in memory of the rows since the last barrier that were not taken for a sync or an upload.
+    pub(super) fn open_row_bytes(&self) -> u64 {
+        self.row_bytes
+    }
+
+    /// At least so many files have those rows.
+    pub(super) fn open_files(&self) -> usize {
+        self.open.len().max(self.gathered.folders.len())
+    }
+
+    /// The size of the files that are not closed.
+    pub(super) fn open_file_bytes(&self) -> u64 {
+        self.open.values().map(|open| open.part.size).sum()
+    }
+
+    /// Whether each open file can have a successor before the barrier. Half of the limit is left for partitions that come later.
+    pub(super) fn may_close_early(&self) -> bool {
+        self.files + 2 * self.open_files() <= FILES_MAX / 2
+    }
+
+    /// Writes all rows, and closes their files.
+    pub(super) fn close_open(&mut self) -> Result<(), ConnectorError> {
         self.failure.check()?;
         let result = self.distribute().and_then(|()| self.close_all());
         result.inspect_err(|error| self.failure.set(error))?;
+        self.row_bytes = 0;
+        Ok(())
+    }
+
+    /// The files that are closed, for their upload.
+    pub(super) fn take_closed(&mut self) -> Vec<PartFile> {
         self.unsynced = UnsyncedFiles::default();
-        Ok(std::mem::take(&mut self.closed))
+        let taken_bytes = self.closed.iter().map(|part| part.row_bytes).sum();
+        self.row_bytes = self.row_bytes.saturating_sub(taken_bytes);
+        std::mem::take(&mut self.closed)
+    }
+
+    /// Writes the rows that wait in memory, and returns the files that a sync of all rows must cover.
+    pub(super) fn take_unsynced(&mut self) -> Result<UnsyncedFiles, ConnectorError> {
+        self.failure.check()?;
+        // The files of partitions hold nothing after that.
+        let result = self.distribute().and_then(|()| self.spill(""));
+        result.inspect_err(|error| self.failure.set(error))?;
+        self.row_bytes = 0;
+        Ok(std::mem::take(&mut self.unsynced))
     }
 
     /// The columns that are in the files. Changes have a last one that says whether the row is added, so that it stays
@@ -226,7 +286,12 @@ impl PartWriter {
         RecordBatch::try_new(Arc::new(Schema::new(fields)), columns).map_err(partitioning_error)
     }
 
-    fn gather(&mut self, rows: &RecordBatch, stored: RecordBatch) -> Result<(), ConnectorError> {
+    fn gather(
+        &mut self,
+        rows: &RecordBatch,
+        stored: RecordBatch,
+        row_bytes: u64,
+    ) -> Result<(), ConnectorError> {
         let Self { gathered, output, .. } = self;
         output.partitioning.folders(rows, |folder| {
             if let Some(known) = gathered.folders.get_mut(folder) {
@@ -243,6 +308,7 @@ impl PartWriter {
             Ok(())
         })?;
         gathered.bytes += stored.get_array_memory_size() + rows.num_rows() * size_of::<u32>();
+        gathered.row_bytes += row_bytes;
         gathered.batches.push(stored);
         if gathered.bytes >= GATHERED_BYTES_MAX {
             self.distribute()?;
@@ -251,7 +317,12 @@ impl PartWriter {
     }
 
     fn distribute(&mut self) -> Result<(), ConnectorError> {
-        let BufferedRows { batches, folders, .. } = std::mem::take(&mut self.gathered);
+        let BufferedRows {
+            batches,
+            folders,
+            row_bytes,
+            ..
+        } = std::mem::take(&mut self.gathered);
         let Some(first) = batches.first() else {
             return Ok(());
         };
@@ -261,38 +332,50 @@ impl PartWriter {
             self.write_to(
                 &folder,
                 &take_record_batch(&all, &UInt32Array::from(rows)).map_err(partitioning_error)?,
+                row_bytes.div_ceil(all.num_rows().max(1) as u64),
             )?;
-            if let Some(open) = self.open.get_mut(&folder) {
-                self.chunks += if open.held_bytes() > 0 {
-                    all.num_columns()
-                } else {
-                    0
-                };
-                let former_size = open.part.size;
-                open.spill()?;
-                self.unsynced.add(&open.part, former_size);
-            }
-            if self.chunks > CHUNKS_MAX {
-                self.close_all()?;
-            }
+            self.spill(&folder)?;
         }
         Ok(())
     }
 
-    fn write_to(&mut self, folder: &str, rows: &RecordBatch) -> Result<(), ConnectorError> {
+    /// Writes what a partition's open file holds in memory.
+    fn spill(&mut self, folder: &str) -> Result<(), ConnectorError> {
+        if let Some(open) = self.open.get_mut(folder) {
+            if open.held_bytes() > 0 {
+                self.chunks += self.output.stored.len();
+            }
+            let former_size = open.part.size;
+            open.spill()?;
+            self.unsynced.add(&open.part, former_size);
+        }
+        if self.chunks > CHUNKS_MAX {
+            self.close_all()?;
+        }
+        Ok(())
+    }
+
+    fn write_to(
+        &mut self,
+        folder: &str,
+        rows: &RecordBatch,
+        bytes_per_row: u64,
+    ) -> Result<(), ConnectorError> {
         let mut next = 0;
         while next < rows.num_rows() {
             let mut open = match self.open.remove(folder) {
                 Some(open) => open,
                 None => self.create(folder)?,
             };
-            let roll_bytes = if self.closed.len() < CLOSED_MAX {
+            let roll_bytes = if self.files - self.open.len() <= CLOSED_MAX {
                 self.output.roll_bytes
             } else {
                 u64::MAX
             };
             let former_size = open.part.size;
-            next += open.write(rows, next, roll_bytes)?;
+            let count = open.write(rows, next, roll_bytes)?;
+            next += count;
+            open.part.row_bytes += count as u64 * bytes_per_row;
             if open.part.size + (open.buffer.len() + open.held_bytes()) as u64 >= roll_bytes {
                 let part = open.close()?;
                 self.unsynced.add(&part, former_size);
@@ -315,7 +398,8 @@ impl PartWriter {
 
     fn create(&mut self, folder: &str) -> Result<OpenPart, ConnectorError> {
         let count = self.open.len() + self.closed.len();
-        check_count(count, folder)?;
+        check_count(self.files, folder)?;
+        self.files += 1;
         let number = self.next_number;
         self.next_number += 1;
         let path = self.directory.join(self.names.in_progress(number));
@@ -329,6 +413,7 @@ impl PartWriter {
             header_bytes: 0,
             crc32c: 0,
             rows: 0,
+            row_bytes: 0,
         };
         let encoder = match &self.output.encoding {
             OutputEncoding::Text(format) => PartEncoder::Text(format.clone(), self.output.changelog),

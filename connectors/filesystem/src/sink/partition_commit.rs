@@ -21,7 +21,7 @@ use holdfast_common::features::CONNECTOR_IDENTITY;
 use holdfast_common::limits::STORAGE_DEADLINE;
 use holdfast_common::{AttemptId, CheckpointId, JobId};
 use holdfast_dataflow::connector::{
-    CommitScope, Committable, ConnectorError, PrepareJob, Readiness, RowKind, Sink, SinkContext,
+    CommitScope, Committable, ConnectorError, EarlyWrites, PrepareJob, Readiness, RowKind, Sink, SinkContext,
     SinkProperties, SinkState, SinkWriter,
 };
 use holdfast_storage::object_store::path::Path as ObjectPath;
@@ -152,6 +152,10 @@ struct ReportingWriter {
 }
 
 impl SinkWriter for ReportingWriter {
+    fn write_early(&mut self, terms: EarlyWrites) {
+        self.files.write_early(terms);
+    }
+
     fn debloat(&mut self, target: Duration) {
         self.files.debloat(target);
     }

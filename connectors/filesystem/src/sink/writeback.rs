@@ -1,54 +1,51 @@
 //! Syncs a local sink's files between barriers, and backpressures the sink while the disk is behind. The page cache would
 //! otherwise hide a slow disk, and a checkpoint would have to sync all that the job can write in an interval.
 //!
-//! Durability does not depend on these syncs. They use descriptors of their own, so the barrier's sync still sees every error.
+//! The kernel reports a failed write once to each descriptor that is open, or else only to the first sync. So the barrier's sync
+//! of a file without a descriptor of its own waits for the background sync, and fails with it.
 
 use super::local::{SyncFile, sync_error};
 use super::part::{PartWriter, UnsyncedFiles};
 use holdfast_common::clock::SharedClock;
-use holdfast_common::limits::SINK_BUFFER_BYTES;
-use holdfast_dataflow::buffer_limit::BufferLimit;
 use holdfast_dataflow::connector::{ConnectorError, Readiness, Wake};
+use holdfast_dataflow::write_budget::{DurableWrite, WriteBudget};
 use holdfast_runtime::io_pool;
 use std::fs::File;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
 use std::time::Duration;
 
-/// Debloating target times that a sync may take. A checkpoint waits for two syncs, and an interval has ten such times.
-const TARGETS_PER_SYNC: u32 = 4;
-
-/// The bytes that may wait for a sync. Pure: the caller measures the times.
-struct UnsyncedLimit {
-    bytes: BufferLimit,
-    is_syncing: bool,
+/// What a writer shares with its syncs.
+struct SyncProgress {
+    /// `None` if nothing is synced before a barrier.
+    budget: Option<WriteBudget>,
+    /// Of the rows and the files in the syncs that have not ended.
+    unfinished_bytes: u64,
+    unfinished_files: usize,
 }
 
-impl UnsyncedLimit {
-    fn new(debloat_target: Duration) -> Self {
-        let target = debloat_target * TARGETS_PER_SYNC;
-        Self {
-            bytes: BufferLimit::new(target, SINK_BUFFER_BYTES, SINK_BUFFER_BYTES..=usize::MAX),
-            is_syncing: false,
-        }
-    }
-
-    fn on_synced(&mut self, bytes: usize, took: Duration) {
-        self.is_syncing = false;
-        self.bytes.on_unprobed_write(bytes, took);
-    }
-}
-
-/// The background syncs of one writer, one at a time.
+/// The syncs of one writer. Those in the background run one at a time.
 pub(super) struct Writeback {
-    /// `None` without buffer debloating.
-    limit: Option<Arc<Mutex<UnsyncedLimit>>>,
+    progress: Arc<Mutex<SyncProgress>>,
+    /// It is set when the last background sync has ended.
+    background: Option<Arc<OnceLock<()>>>,
     sync: SyncFile,
     clock: SharedClock,
     wake: Wake,
 }
 
-fn locked(limit: &Mutex<UnsyncedLimit>) -> MutexGuard<'_, UnsyncedLimit> {
-    limit.lock().unwrap_or_else(PoisonError::into_inner)
+/// A sync whose rows count against the budget until it is dropped.
+pub(super) struct UnfinishedSync {
+    progress: Arc<Mutex<SyncProgress>>,
+    bytes: u64,
+    files: usize,
+    /// The background sync that has begun before it.
+    earlier: Option<Arc<OnceLock<()>>>,
+    clock: SharedClock,
+    wake: Wake,
+}
+
+fn locked(progress: &Mutex<SyncProgress>) -> MutexGuard<'_, SyncProgress> {
+    progress.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
 /// A file that cannot be opened is skipped: a checkpoint may have renamed it.
@@ -59,46 +56,105 @@ fn sync_files(sync: SyncFile, files: &UnsyncedFiles) -> Result<(), ConnectorErro
     })
 }
 
+impl UnfinishedSync {
+    /// Blocks until the earlier background sync has ended, and has recorded its failure.
+    pub(super) fn wait_for_earlier(&self) {
+        if let Some(ended) = &self.earlier {
+            ended.wait();
+        }
+    }
+
+    /// Runs the sync, and adapts the budget to its duration.
+    pub(super) fn measure<T>(&self, sync: impl FnOnce() -> T) -> T {
+        let began_us = self.clock.now_us();
+        let result = sync();
+        let write = DurableWrite {
+            bytes: self.bytes,
+            rounds: self.files,
+            took: Duration::from_micros(self.clock.now_us().saturating_sub(began_us)),
+        };
+        if let Some(budget) = &mut locked(&self.progress).budget {
+            budget.on_durable(write);
+        }
+        result
+    }
+}
+
+impl Drop for UnfinishedSync {
+    fn drop(&mut self) {
+        let mut progress = locked(&self.progress);
+        progress.unfinished_bytes -= self.bytes;
+        progress.unfinished_files -= self.files;
+        drop(progress);
+        if self.bytes > 0 {
+            self.wake.wake();
+        }
+    }
+}
+
 impl Writeback {
     pub(super) fn new(sync: SyncFile, clock: SharedClock, wake: Wake) -> Self {
+        let progress = SyncProgress {
+            budget: None,
+            unfinished_bytes: 0,
+            unfinished_files: 0,
+        };
         Self {
-            limit: None,
+            progress: Arc::new(Mutex::new(progress)),
+            background: None,
             sync,
             clock,
             wake,
         }
     }
 
-    pub(super) fn debloat(&mut self, target: Duration) {
-        self.limit = Some(Arc::new(Mutex::new(UnsyncedLimit::new(target))));
+    pub(super) fn set_budget(&mut self, budget: WriteBudget) {
+        locked(&self.progress).budget = Some(budget);
     }
 
-    /// Starts a sync if one is due. The writer is full while that must wait for the previous one.
-    pub(super) fn poll(&self, parts: &mut PartWriter) -> Readiness {
-        let Some(shared) = &self.limit else {
-            return Readiness::Ready(None);
+    /// Counts rows of so many bytes, in so many files, as being synced.
+    pub(super) fn begin(&self, bytes: u64, files: usize) -> UnfinishedSync {
+        let mut progress = locked(&self.progress);
+        progress.unfinished_bytes += bytes;
+        progress.unfinished_files += files;
+        UnfinishedSync {
+            progress: self.progress.clone(),
+            bytes,
+            files,
+            earlier: self.background.clone(),
+            clock: self.clock.clone(),
+            wake: self.wake.clone(),
+        }
+    }
+
+    /// Starts a sync if one is due and no other is under way.
+    pub(super) fn poll(&mut self, parts: &mut PartWriter) -> Result<Readiness, ConnectorError> {
+        let progress = locked(&self.progress);
+        let Some(budget) = &progress.budget else {
+            return Ok(Readiness::Ready(None));
         };
-        let mut limit = locked(shared);
-        if parts.unsynced.bytes < limit.bytes.get() {
-            return Readiness::Ready(None);
+        let (bytes, files) = (parts.open_row_bytes(), parts.open_files());
+        if bytes < budget.bytes(files) || progress.unfinished_bytes > 0 {
+            return Ok(budget.readiness(
+                bytes,
+                progress.unfinished_bytes,
+                files.max(progress.unfinished_files),
+            ));
         }
-        if std::mem::replace(&mut limit.is_syncing, true) {
-            return Readiness::Full;
-        }
-        drop(limit);
-        let (files, failure) = (std::mem::take(&mut parts.unsynced), parts.failure.clone());
-        let (shared, clock, wake) = (shared.clone(), self.clock.clone(), self.wake.clone());
-        let (sync, bytes) = (self.sync, files.bytes);
+        drop(progress);
+        let (files, failure, sync) = (parts.take_unsynced()?, parts.failure.clone(), self.sync);
+        let unfinished = self.begin(bytes, files.paths.len());
+        let ended = self.background.insert(Arc::default()).clone();
         io_pool::spawn(move || async move {
-            let began_us = clock.now_us();
-            if let Ok(Err(error)) = holdfast_runtime::blocking(move || sync_files(sync, &files)).await {
-                failure.set(&error);
-            }
-            let took = Duration::from_micros(clock.now_us().saturating_sub(began_us));
-            locked(&shared).on_synced(bytes, took);
-            wake.wake();
+            let work = move || {
+                if let Err(error) = unfinished.measure(|| sync_files(sync, &files)) {
+                    failure.set(&error);
+                }
+            };
+            let _ = holdfast_runtime::blocking(work).await;
+            ended.get_or_init(|| ());
         });
-        Readiness::Ready(None)
+        Ok(Readiness::Ready(None))
     }
 }
 
@@ -108,62 +164,94 @@ mod tests {
     use super::*;
     use crate::sink::local::LocalSink;
     use crate::sink::output::SinkOptions;
-    use crate::sink::tests::{COLUMNS, prepare, rows};
+    use crate::sink::tests::{COLUMNS, early_writes, prepare, rows};
+    use arrow::array::{Int64Array, StringArray};
+    use arrow::record_batch::RecordBatch;
     use holdfast_base::testing::{sink_context, test_table};
-    use holdfast_dataflow::connector::{Sink as _, SinkContext};
+    use holdfast_common::CheckpointId;
+    use holdfast_dataflow::connector::{Sink as _, SinkContext, SinkWriter};
+    use std::path::Path;
+    use std::sync::mpsc::Receiver;
 
-    const TARGET: Duration = Duration::from_millis(100);
-
-    #[test]
-    fn syncs_stay_short_and_use_half_of_the_disks_speed() {
-        for (latency_ms, bytes_per_ms) in [
-            (1_usize, 2_000_usize),
-            (5, 20_000),
-            (1, 1_000_000),
-            (300, 100_000),
-        ] {
-            let mut limit = UnsyncedLimit::new(TARGET);
-            let took_ms = |bytes: usize| (latency_ms + bytes / bytes_per_ms) as u64;
-            for _ in 0..20 {
-                let bytes = limit.bytes.get();
-                // The two syncs before a checkpoint take less than the two intervals of 1 s that are left of three.
-                assert!(took_ms(bytes) < 1_000 || latency_ms > 100, "{bytes} bytes");
-                limit.on_synced(bytes, Duration::from_millis(took_ms(bytes)));
-            }
-            assert!(limit.bytes.get() / bytes_per_ms >= latency_ms.max(300));
-        }
-    }
-
-    #[test]
-    fn a_sync_that_lags_backpressures_the_writer_until_it_ends() {
-        static DISK: Mutex<()> = Mutex::new(());
-        let dir = tempfile::tempdir().unwrap();
-        let options = [("path", dir.path().to_str().unwrap()), ("format", "csv")];
-        let table = test_table("filesystem", &options, &COLUMNS);
-        let sink = LocalSink::new(dir.path().to_owned(), SinkOptions::new(&table).unwrap().1);
-        let sink = sink.syncing_by(|file| {
-            drop(DISK.lock().unwrap());
-            file.sync_all()
-        });
+    /// With the channel of its wakes. If `is_partitioned`, each value of `id` is a partition.
+    fn writer(dir: &Path, is_partitioned: bool, sync: SyncFile) -> (Box<dyn SinkWriter>, Receiver<()>) {
+        let options = [("path", dir.to_str().unwrap()), ("format", "csv")];
+        let mut table = test_table("filesystem", &options, &COLUMNS);
+        table.partitioned_by = if is_partitioned { vec![0] } else { Vec::new() };
+        let sink = LocalSink::new(dir.to_owned(), SinkOptions::new(&table).unwrap().1).syncing_by(sync);
         let (wake, woken) = std::sync::mpsc::channel();
         let context = SinkContext {
             wake: Wake::new(move || _ = wake.send(())),
             ..sink_context()
         };
         let mut writer = sink.writer(context).unwrap();
-        writer.debloat(TARGET);
+        writer.write_early(early_writes(1));
+        (writer, woken)
+    }
 
-        let stalled = DISK.lock().unwrap();
-        // 10 kB each.
-        let batch = rows(10_000..11_000);
-        let full_after = (0..100).find(|_| {
-            writer.write(&batch).unwrap();
-            writer.poll(0).unwrap() == Readiness::Full
-        });
-        assert!(full_after.is_some_and(|batches| batches > 40), "{full_after:?}");
-        drop(stalled);
-        woken.recv().unwrap();
+    /// 20 kB of text, divided among 100 values of `id`.
+    fn wide_rows() -> RecordBatch {
+        let ids = Int64Array::from_iter_values(0..100);
+        let texts = StringArray::from_iter_values((0..100).map(|_| "x".repeat(200)));
+        RecordBatch::try_new(rows(0..1).schema(), vec![Arc::new(ids), Arc::new(texts)]).unwrap()
+    }
+
+    /// Writes until the writer is throttled, and returns after how many batches.
+    fn fill(writer: &mut dyn SinkWriter) -> Option<usize> {
+        (0..400).find(|_| {
+            writer.write(&wide_rows()).unwrap();
+            writer.poll(0).unwrap() != Readiness::Ready(None)
+        })
+    }
+
+    #[test]
+    fn a_sync_that_lags_backpressures_the_writer_until_it_ends() {
+        static DISK: Mutex<()> = Mutex::new(());
+        for (is_partitioned, batches, files) in [(false, 20..30, 1), (true, 140..170, 100)] {
+            let dir = tempfile::tempdir().unwrap();
+            let (mut writer, woken) = writer(dir.path(), is_partitioned, |_| {
+                drop(DISK.lock().unwrap());
+                Ok(())
+            });
+            let stalled = DISK.lock().unwrap();
+            let full_after = fill(&mut *writer);
+            assert!(
+                full_after.is_some_and(|after| batches.contains(&after)),
+                "{full_after:?}"
+            );
+            drop(stalled);
+            woken.recv().unwrap();
+            assert_eq!(writer.poll(0).unwrap(), Readiness::Ready(None));
+            assert_eq!(prepare(&mut *writer, 1).len(), files);
+        }
+    }
+
+    #[test]
+    fn the_sync_of_a_barrier_counts_against_the_budget() {
+        let dir = tempfile::tempdir().unwrap();
+        let (mut writer, _) = writer(dir.path(), false, File::sync_all);
+        writer.write(&wide_rows()).unwrap();
+        let job = writer.prepare(CheckpointId(1)).unwrap();
+        assert!(fill(&mut *writer).is_some_and(|after| after < 30));
+        assert_eq!(job().unwrap().len(), 1);
         assert_eq!(writer.poll(0).unwrap(), Readiness::Ready(None));
-        assert_eq!(prepare(&mut *writer, 1).len(), 1);
+    }
+
+    #[test]
+    fn a_failed_background_sync_fails_the_checkpoint_of_files_without_a_descriptor() {
+        static DISK: Mutex<()> = Mutex::new(());
+        let dir = tempfile::tempdir().unwrap();
+        let (mut writer, _) = writer(dir.path(), true, |file| {
+            drop(DISK.lock().unwrap());
+            match file.metadata()?.is_dir() {
+                true => Ok(()),
+                false => Err(std::io::Error::other("bad sector")),
+            }
+        });
+        let stalled = DISK.lock().unwrap();
+        fill(&mut *writer).unwrap();
+        let job = writer.prepare(CheckpointId(1)).unwrap();
+        drop(stalled);
+        assert!(job().unwrap_err().to_string().contains("bad sector"));
     }
 }

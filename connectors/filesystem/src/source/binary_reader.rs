@@ -9,6 +9,7 @@ use super::bad_input::{SKIP_FILE, reject, report_read_again, report_removed};
 use super::file::{FileStat, SourcePath};
 use super::monitor::GONE_FILES_MAX;
 use super::objects::Prefetch;
+use super::parking::{OpenSplit, ParkingStep, SplitParking};
 use super::position::{FileIdentity, FilePosition, FileSegment, LISTED};
 use super::scan_schedule::ScanSchedule;
 use super::segments::{Segmentation, file_of, id_of, owner, segment_of, stem_of};
@@ -50,6 +51,9 @@ pub(super) struct BinaryReader {
     listed: usize,
     /// Splits that are not finished, with their files once those are open.
     unfinished: BTreeMap<usize, Option<OpenFile>>,
+    /// Those of them that are not parked.
+    readable: BTreeSet<usize>,
+    parking: SplitParking<usize>,
     /// Finished splits that were not reported yet.
     finished: VecDeque<usize>,
     /// All files of a monitored directory at the last scan, so that unchanged ones are not opened again.
@@ -128,6 +132,8 @@ impl BinaryReader {
             splits: BTreeMap::new(),
             listed: 0,
             unfinished: BTreeMap::new(),
+            readable: BTreeSet::new(),
+            parking: SplitParking::new(OPEN_MAX),
             finished: VecDeque::new(),
             seen: BTreeMap::new(),
             scans: ScanSchedule::default(),
@@ -224,12 +230,37 @@ impl BinaryReader {
         self.listed += 1;
         self.splits.insert(number, split);
         self.unfinished.insert(number, None);
+        self.readable.insert(number);
         number
     }
 
     fn finish(&mut self, number: usize) {
+        self.readable.remove(&number);
         if self.unfinished.remove(&number).is_some() {
             self.finished.push_back(number);
+        }
+    }
+
+    /// Closes and reopens files, so that those furthest behind are among the first readable ones.
+    fn park_and_resume(&mut self, demand: &dyn Fn(usize) -> SplitDemand) {
+        while self.parking.is_needed(self.readable.len()) && demand(0).is_aligned {
+            let first = self.readable.iter().take(OPEN_MAX).map(|number| OpenSplit {
+                id: *number,
+                demand: demand(*number),
+                is_seekable: false,
+            });
+            let first: Vec<_> = first.collect();
+            match self.parking.step(&first, self.readable.len()) {
+                Some(ParkingStep::Park(number)) => {
+                    self.readable.remove(&number);
+                    self.unfinished.insert(number, None);
+                }
+                // A scan may have found its file gone.
+                Some(ParkingStep::Resume(number)) => self
+                    .readable
+                    .extend(self.unfinished.contains_key(&number).then_some(number)),
+                None => return,
+            }
         }
     }
 
@@ -240,7 +271,8 @@ impl BinaryReader {
             // The others are read by columns.
             reads_all: !self.format.is_splittable(),
         };
-        let unopened = self.unfinished.iter().filter(|(_, file)| file.is_none());
+        let unopened = (self.unfinished.iter())
+            .filter(|(number, file)| file.is_none() && self.readable.contains(number));
         let splits = unopened.filter_map(|(number, _)| self.splits.get(number));
         self.table
             .root
@@ -657,7 +689,8 @@ impl SourceReader for BinaryReader {
         if let Some(number) = self.finished.pop_front() {
             return Ok(SourcePoll::SplitFinished(number));
         }
-        let readable = self.unfinished.keys().copied().take(OPEN_MAX);
+        self.park_and_resume(demand);
+        let readable = self.readable.iter().copied().take(OPEN_MAX);
         let Some(split) = readable.min_by_key(|number| demand(*number).event_time_ms) else {
             // Event time must not wait for a subtask that can never have the table's one file.
             let may_get_more = !self.is_one_file || self.reads(&self.table.own_name(), None);
@@ -738,6 +771,6 @@ impl DetachableReader for BinaryReader {
     }
 
     fn candidates(&self) -> Vec<usize> {
-        self.unfinished.keys().copied().take(OPEN_MAX).collect()
+        self.readable.iter().copied().take(OPEN_MAX).collect()
     }
 }

@@ -19,6 +19,7 @@ mod legacy_assignment;
 mod line_locator;
 mod monitor;
 mod objects;
+mod parking;
 mod position;
 mod pruning;
 mod refusal;

@@ -16,6 +16,7 @@ use super::file::{FileStat, SourcePath};
 use super::fingerprint::first_line;
 use super::header::{failure, preamble, report_warning};
 use super::objects::Prefetch;
+use super::parking::{OpenSplit, ParkingStep, SplitParking};
 use super::position::{FileIdentity, FilePosition};
 use super::scan_schedule::ScanSchedule;
 use super::split::FileSplit;
@@ -61,8 +62,10 @@ pub(super) struct TextFileReader {
     pub(super) others: BTreeMap<String, FileStat>,
     /// The splits were not listed yet: those of the checkpoint must be listed before others replace them.
     pub(super) is_starting: bool,
-    /// The indexes of the splits that are neither finished nor at rest, in the order in which they are read.
+    /// The indexes of the splits that are not finished, at rest or parked, in the order in which they are read.
     readable: VecDeque<usize>,
+    /// It knows a split by its index and its number.
+    parking: SplitParking<(usize, usize)>,
     /// Files at rest wait for the next scan: those that have grown are known before more is read, or their rows would be late.
     scans: ScanSchedule,
     /// The last poll has found something to do.
@@ -110,6 +113,7 @@ impl TextFileReader {
             others: BTreeMap::new(),
             is_starting: true,
             readable: VecDeque::new(),
+            parking: SplitParking::new(SOURCE_FILES_OPEN_MAX),
             scans: ScanSchedule::default(),
             has_backlog: false,
             origins: None,
@@ -135,8 +139,14 @@ impl TextFileReader {
 
     /// Makes all unfinished splits readable, and tells a store which files are opened next.
     fn queue_unfinished(&mut self) {
-        let mut indexes: Vec<usize> = (0..self.splits.len())
-            .filter(|index| !self.splits[*index].finished)
+        let splits = &self.splits;
+        let parked = (self.parking).retain(|(index, number)| {
+            splits
+                .get(index)
+                .is_some_and(|split| !split.finished && split.number == number)
+        });
+        let mut indexes: Vec<usize> = (0..splits.len())
+            .filter(|index| !splits[*index].finished && !parked.contains(&(*index, splits[*index].number)))
             .collect();
         if self.format.is_changelog() {
             sort_files(&mut indexes, |index| self.splits[index].name());
@@ -192,6 +202,35 @@ impl TextFileReader {
         &mut self.splits[index]
     }
 
+    /// Closes and reopens files, so that those furthest behind are among the first readable ones.
+    fn park_and_resume(&mut self, demand: &dyn Fn(usize) -> SplitDemand) {
+        while self.parking.is_needed(self.readable.len())
+            && demand(0).is_aligned
+            && !self.format.is_changelog()
+        {
+            let first = self
+                .readable
+                .iter()
+                .take(SOURCE_FILES_OPEN_MAX)
+                .map(|index| OpenSplit {
+                    id: (*index, self.splits[*index].number),
+                    demand: demand(self.splits[*index].number),
+                    is_seekable: self.open.get(index).is_none_or(TextStream::is_plain),
+                });
+            let first: Vec<_> = first.collect();
+            match self.parking.step(&first, self.readable.len()) {
+                Some(ParkingStep::Park((index, _))) => {
+                    self.rest(index);
+                    if let Some(changed) = &mut self.changed {
+                        changed.insert(index);
+                    }
+                }
+                Some(ParkingStep::Resume((index, _))) => self.readable.push_back(index),
+                None => return,
+            }
+        }
+    }
+
     /// The next split to read: the open one, else the first that is neither finished nor at rest. By event time, the
     /// least of those that may be read concurrently.
     fn next_split(&self, demand: Option<&dyn Fn(usize) -> SplitDemand>) -> Option<usize> {
@@ -206,7 +245,10 @@ impl TextFileReader {
                 let concurrent = readable.by_ref().take(SOURCE_FILES_OPEN_MAX);
                 let least = concurrent.min_by_key(|i| (of(*i).event_time_ms, *i))?;
                 // A file that is further behind is at rest, unless it waits for one of these to end.
-                let waits = of(least).is_paused && self.table.monitor.is_some() && readable.next().is_none();
+                let waits = of(least).is_paused
+                    && self.table.monitor.is_some()
+                    && readable.next().is_none()
+                    && !self.parking.has_split_before(of(least).event_time_ms);
                 (!waits).then_some(least)
             }
         }
@@ -408,7 +450,7 @@ impl TextFileReader {
         }
     }
 
-    /// A monitored file has no more for now.
+    /// A monitored file has no more for now, or a file is parked.
     fn rest(&mut self, index: usize) {
         self.close(index);
         self.unqueue(index);
@@ -493,6 +535,7 @@ impl TextFileReader {
         if let Some(index) = self.finished.pop_front() {
             return Ok(SourcePoll::SplitFinished(index));
         }
+        self.park_and_resume(demand);
         let Some(index) = self.next_split(has_event_time.then_some(demand)) else {
             self.has_backlog = false;
             return Ok(match self.table.monitor.is_some() && !self.is_unassigned() {

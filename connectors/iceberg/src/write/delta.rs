@@ -289,8 +289,13 @@ impl DeltaWriter {
         Ok(OpenIcebergFile::new(location, partition, content, columns))
     }
 
+    /// How many files are open.
+    pub(super) fn open_files(&self) -> usize {
+        self.open.len()
+    }
+
     /// Stores open files until the others take less than so many bytes.
-    fn close_largest(&mut self, kept_bytes: usize) -> Result<()> {
+    pub(super) fn close_largest(&mut self, kept_bytes: usize) -> Result<()> {
         let mut by_size: Vec<_> = std::mem::take(&mut self.open).into_iter().collect();
         by_size.sort_by_cached_key(|(_, (_, open))| open.memory_bytes());
         while self.open_bytes >= kept_bytes

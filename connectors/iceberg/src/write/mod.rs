@@ -30,8 +30,11 @@ use holdfast_common::CheckpointId;
 use holdfast_common::backoff::Backoff;
 use holdfast_common::features::{CONNECTOR_IDENTITY, ICEBERG_IDENTITY};
 use holdfast_dataflow::connector::{
-    Committable, ConnectorError, PrepareJob, Readiness, RowKind, SinkContext, SinkState, SinkWriter,
+    Committable, ConnectorError, EarlyWrites, PrepareJob, Readiness, RowKind, SinkContext, SinkState,
+    SinkWriter,
 };
+use holdfast_dataflow::rows::batch_bytes;
+use holdfast_dataflow::write_budget::{DurableWrite, WriteBudget};
 use holdfast_runtime::io_pool;
 use known_keys::KnownKeys;
 use open::TableOpener;
@@ -53,6 +56,8 @@ enum IcebergWork {
         kinds: Option<Vec<RowKind>>,
         bytes: usize,
     },
+    /// Store the open files whenever their rows use up this budget.
+    Budget(WriteBudget),
     /// Close the files or log their rows, and send the committable.
     Prepare(CheckpointId, mpsc::Sender<Vec<Committable>>),
 }
@@ -77,6 +82,9 @@ struct OpenIcebergTable {
     writer: DeltaWriter,
     row_log: Option<RowLog>,
     loaded_ms: u64,
+    budget: Option<WriteBudget>,
+    /// Of the rows since all files were last stored.
+    open_row_bytes: u64,
 }
 
 pub(super) struct IcebergWriter {
@@ -132,6 +140,13 @@ impl Drop for IcebergWriter {
 impl SinkWriter for IcebergWriter {
     fn debloat(&mut self, target: Duration) {
         self.subtask.backlog().debloat(target);
+    }
+
+    fn write_early(&mut self, terms: EarlyWrites) {
+        if terms.next_checkpoint.is_some() {
+            // The next poll reports a task that has failed.
+            let _ = self.send(IcebergWork::Budget(terms.budget));
+        }
     }
 
     fn poll(&mut self, _now_ms: u64) -> std::result::Result<Readiness, ConnectorError> {
@@ -270,6 +285,8 @@ impl IcebergSubtask {
             writer: DeltaWriter::new(layout, known_keys, name, may_stage, Box::new(upload))?,
             row_log,
             loaded_ms,
+            budget: None,
+            open_row_bytes: 0,
         })
     }
 
@@ -313,8 +330,21 @@ impl IcebergSubtask {
         Ok(())
     }
 
+    /// Stores the open files, and adapts the budget to the time that this takes.
+    fn store_open_files(&self, table: &mut OpenIcebergTable) -> Result<()> {
+        let (began_us, rounds) = (self.context.clock.now_us(), table.writer.open_files());
+        table.writer.close_largest(0)?;
+        let took = Duration::from_micros(self.context.clock.now_us().saturating_sub(began_us));
+        let bytes = std::mem::take(&mut table.open_row_bytes);
+        if let Some(budget) = table.budget.as_mut().filter(|_| rounds > 0) {
+            budget.on_durable(DurableWrite { bytes, rounds, took });
+        }
+        Ok(())
+    }
+
     fn execute(&self, table: &mut OpenIcebergTable, work: &IcebergWork) -> Result<()> {
         match work {
+            IcebergWork::Budget(budget) => table.budget = Some(budget.clone()),
             IcebergWork::Rows { rows, kinds, bytes } => {
                 let began_us = self.context.clock.now_us();
                 table.writer.write(rows, kinds.as_deref())?;
@@ -326,6 +356,15 @@ impl IcebergSubtask {
                 if was_full {
                     self.context.wake.wake();
                 }
+                // The queue fills meanwhile, which backpressures the job.
+                table.open_row_bytes += batch_bytes(rows) as u64;
+                let due_bytes = table
+                    .budget
+                    .as_ref()
+                    .map(|budget| budget.bytes(table.writer.open_files()));
+                if due_bytes.is_some_and(|due_bytes| table.open_row_bytes >= due_bytes) {
+                    self.store_open_files(table)?;
+                }
             }
             IcebergWork::Prepare(checkpoint, sender) => {
                 let has_input_ended = self.has_input_ended.load(Ordering::SeqCst);
@@ -334,6 +373,9 @@ impl IcebergSubtask {
                     None => BarrierAction::Close,
                 };
                 let is_closed = matches!(action, BarrierAction::Close);
+                if is_closed {
+                    self.store_open_files(table)?;
+                }
                 let prepared = self.prepare(table, *checkpoint, action)?;
                 if let Some(last) = table.row_log.as_ref().map(|log| &log.last) {
                     let state = last.as_ref().map(serde_json::to_vec).transpose()?;

@@ -289,6 +289,7 @@ fn describe(subtasks: &BTreeMap<u32, Lagging<'_>>) -> Option<EventTimeStall> {
         }
         _ if slowest_split.split.is_empty() => "has nothing to read",
         (StallCause::Unavailable, _) => "cannot be read",
+        (StallCause::Queued, _) => "waits for other splits of its subtask",
         (StallCause::NoLaterTime, NO_WATERMARK) => "has only rows whose time is NULL",
         (StallCause::NoLaterTime, _) => "has only rows with older times",
         (_, NO_WATERMARK) => "has delivered no rows",
@@ -369,6 +370,11 @@ fn advice(table: &TableSpec, slowest_split: &SlowestSplit) -> String {
         }
         StallCause::Unavailable => {
             "check the table's server; an idle timeout does not apply to input that may still have rows"
+                .to_owned()
+        }
+        StallCause::Queued => {
+            "watermark alignment cannot pause that subtask, so state grows; raise the table's parallelism, or divide it \
+            into fewer files or partitions"
                 .to_owned()
         }
         StallCause::NoLaterTime => {

@@ -87,7 +87,10 @@ impl JobPart for Audits {
         self.audited_suspects.clone_from(&self.suspects);
         ctx.out.push(Effect::Inspect {
             job: job.id,
-            inspection: Box::new(Inspection::Audit(retained().map(stored).collect(), self.suspects.clone())),
+            inspection: Box::new(Inspection::Audit(
+                retained().map(stored).collect(),
+                self.suspects.clone(),
+            )),
         });
     }
 

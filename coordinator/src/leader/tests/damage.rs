@@ -176,7 +176,9 @@ fn a_missing_object_is_replaced_within_half_a_minute_whatever_the_interval() {
 #[test]
 fn a_corrupt_object_is_replaced_while_no_checkpoint_is_due() {
     let mut harness = running("6 min");
-    harness.until(370_000, "a checkpoint", |w| w.job().checkpoint_stats.completed == 1);
+    harness.until(370_000, "a checkpoint", |w| {
+        w.job().checkpoint_stats.completed == 1
+    });
     let corrupt = harness.job().latest_restorable().unwrap().clone();
     harness.corrupt.insert(corrupt.manifest_path.clone());
     harness.until(330_000, "a whole checkpoint in its place", |w| {

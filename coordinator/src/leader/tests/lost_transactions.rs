@@ -213,7 +213,10 @@ fn the_partial_loss_of_a_cancelled_job_stays_visible() {
     harness.lost.extend([(owed.0, TransactionLoss::Partial)]);
     release_commit(&mut harness);
     harness.advance(60_000);
-    assert_eq!(harness.job().latest_restorable().map(|c| (c.id, c.committed)), Some((owed, false)));
+    assert_eq!(
+        harness.job().latest_restorable().map(|c| (c.id, c.committed)),
+        Some((owed, false))
+    );
     harness.until(3_600_000, "it is collected", |w| w.job().checkpoints.is_empty());
 }
 

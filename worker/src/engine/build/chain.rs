@@ -1,10 +1,10 @@
 //! Builds the source and the operators of one task, and restores their state.
 
 use super::{InheritedState, TaskBuilder};
+use crate::engine::debloating::early_writes;
 use crate::engine::error::EngineError;
 use crate::engine::rejections::{DiscardingWriter, TaskRejections, is_discarded};
 use crate::engine::restore::VertexState;
-use crate::engine::watermark_alignment::shares_connection;
 use crate::flow::cell::TaskCell;
 use crate::operators;
 use crate::operators::processing_time::{self, ProcessingTime};
@@ -172,30 +172,27 @@ impl TaskBuilder<'_> {
                 .unwrap_or(setting(&IDLE_TIMEOUT)?),
             window_ends: WindowEnds::of(&self.deployment.graph),
         };
+        let connection = reader.shared_connection();
         SourceHead::new(spec, reader, &splits, timing, self.env.clock.now_ms())
             .map(|head| head.with_runtime_context(&self.env.runtime()))
             .map(|head| head.with_failed_rows(rejections.failed_rows(uid)))
             .map(|head| head.reporting_to(counters.event_time.clone()))
-            .map(|head| head.aligned_as(self.join_alignment_group(spec, uid, &cell)))
+            .map(|head| head.aligned_as(self.join_alignment_group(spec, uid, connection, &cell)))
             .map_err(EngineError::Build)
     }
 
-    fn join_alignment_group(&self, spec: &SourceSpec, uid: &str, cell: &TaskCell) -> Option<AlignedSubtask> {
-        let alignment = spec.watermark.as_ref()?.alignment.as_ref()?;
-        let mut member = self.alignment.join(alignment, cell.wake())?;
+    fn join_alignment_group(
+        &self,
+        spec: &SourceSpec,
+        uid: &str,
+        connection: Option<usize>,
+        cell: &TaskCell,
+    ) -> Option<AlignedSubtask> {
+        let alignment = spec.watermark.as_ref()?.alignment.as_ref();
+        let mut member = self.alignment.join(alignment, connection, cell.wake())?;
         if self.holds_source(uid) {
             // It waits for a checkpoint, which another source may only take after it has read.
             member.leave();
-        }
-        if shares_connection(&self.deployment.graph, spec) {
-            member.never_pause();
-            let what = "source subtasks that watermark alignment does not pause";
-            cell.counters.warnings.report(what, 1, || {
-                format!(
-                    "table '{}' may share its connection with another table",
-                    spec.table.name
-                )
-            });
         }
         Some(member)
     }
@@ -296,6 +293,7 @@ impl TaskBuilder<'_> {
             debloating: self.debloating,
             held_changes: cell.counters.held_changes.clone(),
             held_interval: HELD_CHANGES_INTERVAL.max(self.deployment.settings.get(&CHECKPOINT_MIN_PAUSE)?),
+            early_writes: early_writes(self.deployment, &*self.env.registry, self.debloating.is_some())?,
             warnings: cell.counters.warnings.clone(),
         };
         let mut operator = operators::build(&node.spec, context)?;

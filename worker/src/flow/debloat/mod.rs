@@ -51,8 +51,6 @@ pub struct Debloating {
     pub starts_small: bool,
     /// Whether limits also follow the input's rate.
     pub follows_input: bool,
-    /// The time between two checkpoints, if sinks that upload at them are throttled.
-    pub upload_interval: Option<Duration>,
 }
 
 /// Why a task waits. Only [`Self::Throttled`] ends by itself: for all others, something wakes the task.

@@ -16,7 +16,6 @@ fn settings(starts_small: bool) -> Debloating {
         target: Duration::from_millis(TARGET_MS),
         starts_small,
         follows_input: starts_small,
-        upload_interval: None,
     }
 }
 

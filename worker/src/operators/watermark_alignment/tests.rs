@@ -80,7 +80,7 @@ fn alignment() -> WatermarkAlignment {
 }
 
 fn member(groups: &AlignmentGroups) -> AlignedSubtask {
-    groups.join(&alignment(), Wake::default()).unwrap()
+    groups.join(Some(&alignment()), None, Wake::default()).unwrap()
 }
 
 fn one_worker() -> AlignmentGroups {
@@ -323,16 +323,42 @@ fn without_a_leader_subtasks_wait_only_for_their_own_worker() {
 }
 
 #[test]
-fn a_subtask_that_is_never_paused_still_holds_the_others() {
+fn subtasks_of_one_connection_are_paused_together_unless_the_group_waits_for_one_of_them() {
     let groups = one_worker();
-    let mut unpaused = member(&groups);
-    unpaused.never_pause();
-    let mut subtasks = [unpaused, member(&groups)].map(|member| ModelSubtask::new(member, &[100], NEVER, 0));
-    subtasks[0].write_up_to(9_000);
-    subtasks[1].write_up_to(0);
+    let sharing =
+        |source: Option<&WatermarkAlignment>| groups.join(source, Some(7), Wake::default()).unwrap();
+    let aligned = alignment();
+    let mut subtasks = [
+        ModelSubtask::new(member(&groups), &[100], NEVER, 0),
+        ModelSubtask::new(sharing(Some(&aligned)), &[100], NEVER, 0),
+        ModelSubtask::new(sharing(Some(&aligned)), &[100], NEVER, 0),
+        ModelSubtask::new(sharing(None), &[100], NEVER, 500),
+    ];
+    subtasks[0].write_up_to(5_000);
+    subtasks[1].write_up_to(20_000);
+    subtasks[2].write_up_to(3_000);
+    subtasks[3].write_up_to(0);
     run(&mut subtasks, 0..100);
-    assert_eq!(subtasks[0].latest_row_ms, 9_000);
-    subtasks[1].write_up_to(NEVER);
+    assert_eq!(
+        subtasks[1].latest_row_ms, 20_000,
+        "the rows of the last one may follow"
+    );
+
+    subtasks[1..]
+        .iter()
+        .for_each(|subtask| subtask.write_up_to(NEVER));
+    subtasks[3].write_up_to(0);
     run(&mut subtasks, 100..200);
-    assert!(subtasks[1].is_paused_at(9_000));
+    let reached_ms = [subtasks[1].latest_row_ms, subtasks[2].latest_row_ms];
+    assert!(
+        reached_ms[0] < 30_000 && (5_000..=7_000).contains(&reached_ms[1]),
+        "{reached_ms:?}"
+    );
+    run(&mut subtasks, 200..2_000);
+    assert_eq!([subtasks[1].latest_row_ms, subtasks[2].latest_row_ms], reached_ms);
+    assert!(!subtasks[3].was_idle);
+
+    subtasks[0].write_up_to(60_000);
+    run(&mut subtasks, 2_000..2_200);
+    assert_eq!(subtasks[0].latest_row_ms, 60_000);
 }

@@ -245,7 +245,10 @@ mod tests {
             batches.push(keys);
         }
         assert_eq!(batches.concat(), numbers);
-        assert!(batches.len() >= 3 && batches.iter().all(|keys| keys.len() <= 16), "{batches:?}");
+        assert!(
+            batches.len() >= 3 && batches.iter().all(|keys| keys.len() <= 16),
+            "{batches:?}"
+        );
     }
 
     #[test]

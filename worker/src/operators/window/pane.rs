@@ -126,7 +126,9 @@ impl Pane {
         let (mut bytes, mut values) = (0, StateWriter::default());
         let last = numbers.iter().position(|number| {
             values.out.clear();
-            growing.iter().for_each(|state| state.encode(*number as usize, &mut values));
+            growing
+                .iter()
+                .for_each(|state| state.encode(*number as usize, &mut values));
             bytes += self.keys.get(*number).len() + values.out.len();
             bytes >= BATCH_BYTES_MAX
         });

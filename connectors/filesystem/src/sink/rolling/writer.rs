@@ -8,7 +8,7 @@ use crate::sink::part::PartFile;
 use arrow::record_batch::RecordBatch;
 use holdfast_common::CheckpointId;
 use holdfast_dataflow::connector::{
-    Committable, ConnectorError, PrepareJob, Readiness, RowKind, SinkContext, SinkWriter,
+    Committable, ConnectorError, EarlyWrites, PrepareJob, Readiness, RowKind, SinkContext, SinkWriter,
 };
 use holdfast_dataflow::warnings::SMALL_FILES;
 use serde::{Deserialize, Serialize};
@@ -202,6 +202,10 @@ impl StagingReporter {
 }
 
 impl SinkWriter for RollingWriter {
+    fn write_early(&mut self, terms: EarlyWrites) {
+        self.files.write_early(terms);
+    }
+
     fn debloat(&mut self, target: Duration) {
         self.files.debloat(target);
     }

@@ -3,6 +3,7 @@
 
 mod basic;
 mod commit;
+mod early;
 mod renames;
 mod responses;
 
@@ -11,7 +12,8 @@ use arrow::datatypes::DataType;
 use arrow::record_batch::RecordBatch;
 use holdfast_base::testing::test_table;
 use holdfast_common::{AttemptId, CheckpointId, JobId};
-use holdfast_dataflow::connector::{Committable, Sink, SinkContext, SinkWriter};
+use holdfast_dataflow::connector::{Committable, EarlyWrites, Sink, SinkContext, SinkWriter};
+use holdfast_dataflow::write_budget::WriteBudget;
 use holdfast_storage::{ObjectLocation, StoreSettings};
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -145,6 +147,14 @@ pub(crate) fn rows(ids: std::ops::Range<i64>) -> RecordBatch {
 
 pub(crate) fn prepare(writer: &mut dyn SinkWriter, checkpoint: u64) -> Vec<Committable> {
     writer.prepare(CheckpointId(checkpoint)).unwrap()().unwrap()
+}
+
+/// For a job with an interval of a second, whose budget starts at 256 KiB.
+pub(crate) fn early_writes(next_checkpoint: u64) -> EarlyWrites {
+    EarlyWrites {
+        budget: WriteBudget::new(Some(std::time::Duration::from_secs(1))),
+        next_checkpoint: Some(CheckpointId(next_checkpoint)),
+    }
 }
 
 fn both(test: impl Fn(SinkHarness)) {

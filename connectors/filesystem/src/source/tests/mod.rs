@@ -9,6 +9,7 @@ pub(crate) mod harness;
 mod line_ends;
 mod malformed;
 mod objects;
+mod parking;
 mod pruning;
 mod restart;
 mod rotation;

@@ -206,9 +206,9 @@ impl JobPart for Commits {
             }
             JobEvent::ManifestRead(id, result) => manifest_read(ctx, *id, result.clone()),
             JobEvent::OperationRestartsJob => {
- commit.is_given_up = false;
- commit.loss_after_cancel = None;
-}
+                commit.is_given_up = false;
+                commit.loss_after_cancel = None;
+            }
             JobEvent::AttemptEnded | JobEvent::Entered(JobPhase::Stopping) => {
                 commit.task = None;
                 commit.done = None;
@@ -330,7 +330,8 @@ impl Commits {
                 match LostTransaction::of(ctx.job, *checkpoint, *loss, reason) {
                     Some(lost) => ctx.emit(JobEvent::TransactionLost(lost)),
                     None => {
-                        let is_cancelled = matches!(ctx.job.status, JobStatus::Cancelling | JobStatus::Canceled);
+                        let is_cancelled =
+                            matches!(ctx.job.status, JobStatus::Cancelling | JobStatus::Canceled);
                         if is_cancelled && *loss != TransactionLoss::None {
                             ctx.shared.commit.loss_after_cancel = Some(reason.clone());
                         }

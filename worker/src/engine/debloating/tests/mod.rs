@@ -35,8 +35,6 @@ const TABLES: &str = "SET 'execution.checkpointing.interval' = '1 s';
     CREATE VIEW pairs AS SELECT n / 2 AS k, COUNT(*) AS v FROM numbers GROUP BY n / 2;";
 
 const COPY: &str = "INSERT INTO appended SELECT n, 'x' FROM shuffled";
-/// Uploads are throttled by their bytes.
-const COPY_WIDE: &str = "INSERT INTO appended SELECT n, RPAD(CAST(n AS STRING), 2000, 'x') FROM shuffled";
 /// The second row of each pair retracts the first, and nothing replaces that retraction.
 const DELETE: &str = "INSERT INTO keyed SELECT k, v FROM pairs WHERE v < 2";
 const CALL: &str = "INSERT INTO appended SELECT twice(n), 'x' FROM shuffled";
@@ -176,8 +174,8 @@ fn checkpoints_stay_within_three_intervals_behind_every_slow_operator_and_sink()
         ("distant server", COPY, server, 100, 1),
         ("client of a SELECT", COPY, SinkModel::Client, 5, 5),
         ("print", COPY, SinkModel::Pipe, 0, 5),
-        ("local files", COPY, SinkModel::Disk, 5, 2),
-        ("uploads", COPY_WIDE, SinkModel::Store, 50, 1),
+        ("local files", COPY, SinkModel::Files, 5, 2),
+        ("uploads", COPY, SinkModel::Files, 50, 1),
         ("upsert buffer", DELETE, server, 5, 5),
         ("upsert buffer of a quick server", DELETE, server, 5, 1),
         ("held changes", DELETE, holding_server, 5, 5),

@@ -6,7 +6,6 @@ use arrow::array::{ArrayRef, Int64Array};
 use arrow::datatypes::SchemaRef;
 use arrow::record_batch::RecordBatch;
 use holdfast_common::clock::{Clock, Random};
-use holdfast_common::limits::SINK_BUFFER_BYTES;
 use holdfast_common::{AttemptId, CheckpointId, JobId};
 use holdfast_dataflow::buffer_limit::BufferLimit;
 use holdfast_dataflow::connector::*;
@@ -14,13 +13,14 @@ use holdfast_dataflow::descriptor::ConnectorDescriptor;
 use holdfast_dataflow::graph::TableSpec;
 use holdfast_dataflow::resnapshot::SnapshotSupport;
 use holdfast_dataflow::udf::{CallContext, CallReply, FunctionChannel, FunctionRuntime, UdfCall, UdfError};
+use holdfast_dataflow::write_budget::{DurableWrite, WriteBudget};
 use std::collections::VecDeque;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 use std::time::Duration;
 
-/// The size of a row in a local file.
-const WIDE_ROW_BYTES: usize = 2000;
+/// The size of a row in a file.
+const WIDE_ROW_BYTES: u64 = 2000;
 
 /// How a sink spends its time. Each one sizes its buffer as the connectors do that it stands for.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -33,10 +33,8 @@ pub(super) enum SinkModel {
     Server { commits: bool },
     /// The sink of a `SELECT`: the same without probes.
     Client,
-    /// A local `filesystem` sink: it syncs in the background, for up to four target times.
-    Disk,
-    /// A remote `filesystem` sink and Iceberg: it uploads its rows at the barrier.
-    Store,
+    /// `filesystem`: it syncs or uploads in the background, within a budget.
+    Files,
 }
 
 /// The clock, and the speed of whatever is slow in a job.
@@ -231,9 +229,8 @@ impl Sink for SlowTable {
             rejects_rows: false,
             pace: match self.0.sink {
                 SinkModel::Fast(pace) => pace,
-                SinkModel::Pipe | SinkModel::Disk => SinkPace::Writes,
+                SinkModel::Pipe | SinkModel::Files => SinkPace::Writes,
                 SinkModel::Server { .. } | SinkModel::Client => SinkPace::Server,
-                SinkModel::Store => SinkPace::Uploads,
             },
             shared_directory: None,
             location: None,
@@ -244,6 +241,7 @@ impl Sink for SlowTable {
         Ok(Box::new(SlowWriter {
             simulation: self.0.clone(),
             limit: None,
+            budget: WriteBudget::new(None),
             buffered_rows: 0,
             wants_flush: false,
             flushes: VecDeque::new(),
@@ -262,6 +260,7 @@ impl Sink for SlowTable {
 struct SlowWriter {
     simulation: Arc<Simulation>,
     limit: Option<BufferLimit>,
+    budget: WriteBudget,
     buffered_rows: usize,
     wants_flush: bool,
     /// The rows and the end of each unfinished one.
@@ -285,20 +284,15 @@ impl SlowWriter {
 
 impl SinkWriter for SlowWriter {
     fn debloat(&mut self, target: Duration) {
-        let (targets, first_rows, least_rows) = match self.simulation.sink {
-            SinkModel::Client => (1, 32, 32),
-            SinkModel::Disk => (
-                4,
-                SINK_BUFFER_BYTES / WIDE_ROW_BYTES,
-                SINK_BUFFER_BYTES / WIDE_ROW_BYTES,
-            ),
-            _ => (1, 100, 1),
+        let (first_rows, least_rows) = match self.simulation.sink {
+            SinkModel::Client => (32, 32),
+            _ => (100, 1),
         };
-        self.limit = Some(BufferLimit::new(
-            target * targets,
-            first_rows,
-            least_rows..=1 << 20,
-        ));
+        self.limit = Some(BufferLimit::new(target, first_rows, least_rows..=1 << 20));
+    }
+
+    fn write_early(&mut self, terms: EarlyWrites) {
+        self.budget = terms.budget;
     }
 
     fn poll(&mut self, _: u64) -> Result<Readiness, ConnectorError> {
@@ -310,13 +304,27 @@ impl SinkWriter for SlowWriter {
         {
             match simulation.sink {
                 SinkModel::Server { .. } => limit.on_write(rows, took(rows)),
+                SinkModel::Files => self.budget.on_durable(DurableWrite {
+                    bytes: rows as u64 * WIDE_ROW_BYTES,
+                    rounds: 1,
+                    took: took(rows),
+                }),
                 _ => limit.on_unprobed_write(rows, took(rows)),
             }
             if matches!(simulation.sink, SinkModel::Server { .. }) && limit.wants_probe() {
                 limit.on_probe(took(1));
             }
         }
-        let is_full = simulation.sink != SinkModel::Store && self.buffered_rows >= limit.get();
+        if simulation.sink == SinkModel::Files {
+            if self.buffered_rows as u64 * WIDE_ROW_BYTES >= self.budget.bytes(1) {
+                self.flush();
+            }
+            let unfinished_rows: usize = self.flushes.iter().map(|(rows, _)| rows).sum();
+            let [open, unfinished] =
+                [self.buffered_rows, unfinished_rows].map(|rows| rows as u64 * WIDE_ROW_BYTES);
+            return Ok(self.budget.readiness(open, unfinished, 1));
+        }
+        let is_full = self.buffered_rows >= limit.get();
         if is_full && !self.flushes.is_empty() {
             return Ok(Readiness::Full);
         }

@@ -47,7 +47,12 @@ impl<'a> Firings<'a> {
     }
 
     /// Fires a window of the key in `slot`, which has `key_bytes`.
-    pub fn push(&mut self, slot: EntryIndex, key_bytes: usize, window: &mut FiringWindow) -> Result<(), StateError> {
+    pub fn push(
+        &mut self,
+        slot: EntryIndex,
+        key_bytes: usize,
+        window: &mut FiringWindow,
+    ) -> Result<(), StateError> {
         self.key_bytes += key_bytes;
         window.fires_ms = None;
         let results = (window.count != 0).then_some(self.result_count);
