@@ -5,6 +5,7 @@ use super::input::AvroInput;
 use super::json;
 use super::read::RecordReader;
 use super::registry::{FetchedSchemas, RegistryCall, SchemaRegistry};
+use super::registry_lag::LagBudget;
 use super::schema::AvroSchema;
 use super::writer_schema::WriterSchema;
 use crate::builder::batch::RowBatchBuilder;
@@ -27,7 +28,7 @@ use tokio::time::Instant;
 
 /// Writers' schemas that a decoder keeps, as many as Flink does.
 const SCHEMAS_MAX: usize = 1000;
-/// For how long a schema counts as missing before the registry is asked again. A replica of the registry may lag.
+/// For how long a schema counts as missing before the registry is asked again, without another wait.
 const MISSING_SCHEMA_TTL: Duration = Duration::from_secs(1);
 
 /// The key of an option that Flink has renamed: the old one if the table has only that.
@@ -148,10 +149,17 @@ pub struct AvroDecoder {
     unread: Vec<usize>,
     /// By schema ID; without a registry there is one. A schema's error is kept, and reported for each message that uses it.
     readers: BTreeMap<u32, Result<RecordReader, Arc<SchemaError>>>,
-    /// When the registry has answered that it lacks a schema, for those of `readers` whose error that is.
+    /// When the registry has last answered that it lacks a schema, for those that it still lacks.
     missing_since: BTreeMap<u32, Instant>,
-    fetching: Option<(u32, RegistryCall<FetchedSchemas>)>,
+    fetching: Option<SchemaFetch>,
+    lag_budget: LagBudget,
     wake: Wake,
+}
+
+struct SchemaFetch {
+    id: u32,
+    lag_timeout: Duration,
+    call: RegistryCall<FetchedSchemas>,
 }
 
 impl AvroDecoder {
@@ -170,6 +178,7 @@ impl AvroDecoder {
             readers,
             missing_since: BTreeMap::new(),
             fetching: None,
+            lag_budget: LagBudget::default(),
             wake,
         }
     }
@@ -198,15 +207,22 @@ impl DecodeMessage for AvroDecoder {
         };
         let is_outdated = |since: &Instant| since.elapsed() >= MISSING_SCHEMA_TTL;
         if self.missing_since.get(&wanted).is_some_and(is_outdated) {
-            self.missing_since.remove(&wanted);
             self.readers.remove(&wanted);
         }
         // The call under way may be for another partition's message.
         while !self.readers.contains_key(&wanted) {
-            let (id, call) = self
-                .fetching
-                .get_or_insert_with(|| (wanted, registry.fetch(wanted, &self.wake)));
-            let Some(texts) = call.poll()? else {
+            let fetch = self.fetching.get_or_insert_with(|| {
+                let lag_timeout = match self.missing_since.contains_key(&wanted) {
+                    true => Duration::ZERO,
+                    false => self.lag_budget.timeout(Instant::now()),
+                };
+                SchemaFetch {
+                    id: wanted,
+                    lag_timeout,
+                    call: registry.fetch(wanted, lag_timeout, &self.wake),
+                }
+            });
+            let Some(texts) = fetch.call.poll()? else {
                 return Ok(false);
             };
             let writer = texts.and_then(|texts| AvroSchema::parse(&texts));
@@ -219,9 +235,12 @@ impl DecodeMessage for AvroDecoder {
                 self.missing_since.remove(&evicted);
             }
             if matches!(reader, Err(SchemaError::NotFound { .. })) {
-                self.missing_since.insert(*id, Instant::now());
+                self.missing_since.insert(fetch.id, Instant::now());
+                self.lag_budget.spend(fetch.lag_timeout, Instant::now());
+            } else {
+                self.missing_since.remove(&fetch.id);
             }
-            self.readers.insert(*id, reader.map_err(Arc::new));
+            self.readers.insert(fetch.id, reader.map_err(Arc::new));
             self.fetching = None;
         }
         Ok(true)

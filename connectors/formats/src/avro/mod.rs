@@ -9,6 +9,7 @@ mod json;
 mod message;
 mod read;
 mod registry;
+mod registry_lag;
 mod schema;
 #[cfg(test)]
 pub(crate) mod tests;

@@ -156,16 +156,31 @@ impl SchemaRegistry {
         })
     }
 
-    pub(super) fn fetch(self: &Arc<Self>, id: u32, wake: &Wake) -> RegistryCall<FetchedSchemas> {
+    /// A schema that the registry lacks is requested again until `lag_timeout` has passed.
+    pub(super) fn fetch(
+        self: &Arc<Self>,
+        id: u32,
+        lag_timeout: Duration,
+        wake: &Wake,
+    ) -> RegistryCall<FetchedSchemas> {
         self.call(wake, async move |session| {
-            let response = session
-                .request(&["schemas", "ids", &id.to_string()], None)
-                .await?;
-            if response.status == StatusCode::NOT_FOUND && response.is_of_registry() {
-                return Ok(Err(SchemaError::NotFound {
-                    registry: session.registry.to_string(),
-                }));
-            }
+            let until = Instant::now() + lag_timeout;
+            let mut retries = 0;
+            let response = loop {
+                let response = session
+                    .request(&["schemas", "ids", &id.to_string()], None)
+                    .await?;
+                if response.status != StatusCode::NOT_FOUND || !response.is_of_registry() {
+                    break response;
+                }
+                if Instant::now() >= until {
+                    return Ok(Err(SchemaError::NotFound {
+                        registry: session.registry.to_string(),
+                    }));
+                }
+                tokio::time::sleep_until(until.min(Instant::now() + RETRY_BACKOFF.delay(retries))).await;
+                retries += 1;
+            };
             let schema = session.accepted(&format!("the request for schema {id}"), response)?;
             match schema["schemaType"].as_str() {
                 None | Some("AVRO") => session.with_references(schema).await,

@@ -230,9 +230,26 @@ pub(crate) fn waker() -> (Wake, impl Fn()) {
 }
 
 #[test]
-fn a_missing_schema_is_asked_for_again() {
+fn a_record_waits_for_a_registry_that_lags() {
     let schema = json!({"schema": record(&[("v", json!("int"))])});
-    let (url, _) = scripted(vec![(404, json!({"error_code": 40403})), (200, schema)]);
+    let missing = (404, json!({"error_code": 40403}));
+    let (url, _) = scripted(vec![missing.clone(), missing, (200, schema)]);
+    let (wake, wait) = waker();
+    let mut decoder = format("avro-confluent", &[("url", &*url)], &[("v", D::Int32)]).decoder(&[], wake);
+    let message: &[u8] = b"\0\0\0\0\x09\x02";
+    while !decoder.ready(Some(message)).unwrap() {
+        wait();
+    }
+    decoder.decode(Some(message)).unwrap();
+    assert_eq!(printed(&decoder.flush().unwrap().0), "+I[1]");
+}
+
+#[test]
+fn a_missing_schema_is_asked_for_again() {
+    // The first record's wait has no time for so many requests.
+    let mut answers = vec![(404, json!({"error_code": 40403})); 12];
+    answers.push((200, json!({"schema": record(&[("v", json!("int"))])})));
+    let (url, _) = scripted(answers);
     let (wake, wait) = waker();
     let mut decoder = format("avro-confluent", &[("url", &*url)], &[("v", D::Int32)]).decoder(&[], wake);
     let message: &[u8] = b"\0\0\0\0\x09\x02";
@@ -242,15 +259,14 @@ fn a_missing_schema_is_asked_for_again() {
         while !decoder.ready(Some(message)).unwrap() {
             wait();
         }
-        if decoder.decode(Some(message)).is_ok() {
-            break;
-        }
+        let Err(error) = decoder.decode(Some(message)) else { break };
+        assert!(error.to_string().contains("not found in the schema registry"), "{error}");
         failures += 1;
         assert!(
             began.elapsed() < Duration::from_secs(60),
             "the schema stays missing"
         );
-        std::thread::yield_now();
+        std::thread::sleep(Duration::from_millis(50));
     }
     assert!(failures > 0);
     assert_eq!(printed(&decoder.flush().unwrap().0), "+I[1]");
@@ -277,7 +293,6 @@ fn a_schema_is_fetched_once_through_an_outage() {
     let (url, requests) = scripted(vec![
         (503, json!({})),
         (200, schema),
-        (404, json!({"error_code": 40403})),
     ]);
     let options = [
         ("schema-registry.url", &*format!("{url}/api/")),
@@ -294,11 +309,6 @@ fn a_schema_is_fetched_once_through_an_outage() {
         decoder.decode(Some(message)).map_err(|error| error.to_string())
     };
     assert_eq!(decode(b"\0\0\0\x01\0\x02"), Ok(1));
-    assert!(
-        decode(b"\0\0\0\0\x09\x02")
-            .unwrap_err()
-            .contains("not found in the schema registry")
-    );
     assert!(
         decode(b"{\"v\":1}")
             .unwrap_err()
