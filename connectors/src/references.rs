@@ -366,6 +366,20 @@ impl Source for Deferred<Arc<dyn Source>> {
             .map(drop)
     }
 
+    fn find_leftover(&self) -> ConnectorResult<Option<holdfast_dataflow::connector::ServerLeftover>> {
+        self.run(|table| self.connectors.source(table)?.find_leftover())
+            .map(|found| {
+                let mut leftover = found.inner?;
+                found.resolved.redact_in(&mut leftover.description);
+                Some(leftover)
+            })
+    }
+
+    fn delete_leftover(&self) -> ConnectorResult<()> {
+        self.run(|table| self.connectors.source(table)?.delete_leftover())
+            .map(drop)
+    }
+
     fn lookup(&self, keys: &[usize], context: LookupContext) -> ConnectorResult<Box<dyn Lookup>> {
         let lookup = self.run(|table| self.connectors.source(table)?.lookup(keys, context))?;
         Ok(Box::new(lookup))

@@ -97,10 +97,24 @@ pub struct SourceProperties {
     pub watermark_interval: Option<Duration>,
     /// Whether the input's server keeps offsets that another job can continue from ([`Source::commit_offsets`]).
     pub commits_offsets: bool,
-    /// What stays on the input's server after a job has ended and can fill its disk, and how to remove it.
+    /// What stays on the input's server after a job has ended and can fill its disk, and how to remove it. Tables that may
+    /// leave the same thing have the same text. See [`Source::find_leftover`].
     pub leftover: Option<String>,
     /// Whether it implements [`Source::lookup`]. An error in its options for lookups fails only the plan of a lookup join.
     pub has_lookup: Result<bool, ConnectorError>,
+}
+
+/// What a source's server keeps for its job, such as a replication slot.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct ServerLeftover {
+    /// Equal for all tables that use it, whichever address they give the server.
+    pub identity: String,
+    /// What and where it is.
+    pub description: String,
+    /// What the server stores because of it.
+    pub bytes: u64,
+    /// A client is connected to it now.
+    pub is_in_use: bool,
 }
 
 /// A checked source table.
@@ -148,6 +162,22 @@ pub trait Source: Send + Sync {
     /// Why that is not so, or not certain.
     fn check_replay(&self, _replay: &Replay) -> Result<(), ConnectorError> {
         Err(ConnectorError::conflict("its rows may have changed".to_owned()))
+    }
+
+    /// Asks the server for [`SourceProperties::leftover`]; `None` if it is gone. Runs on a coordinator, and may block.
+    ///
+    /// # Errors
+    /// If the server cannot be asked.
+    fn find_leftover(&self) -> Result<Option<ServerLeftover>, ConnectorError> {
+        Ok(None)
+    }
+
+    /// Deletes it at a user's request. Idempotent; runs on a coordinator, and may block.
+    ///
+    /// # Errors
+    /// If it is in use, or the server cannot be asked.
+    fn delete_leftover(&self) -> Result<(), ConnectorError> {
+        Ok(())
     }
 
     /// One subtask's way to the rows that have given values in the columns at `keys`, of which there is at least one.

@@ -258,6 +258,12 @@ impl Partitioning {
 }
 
 impl JobGraph {
+    /// The source tables that have a [`TableSpec::leftover`].
+    pub fn tables_with_leftovers(&self) -> impl Iterator<Item = &TableSpec> {
+        let nodes = self.vertices.iter().flat_map(|vertex| &vertex.chain);
+        nodes.filter_map(|node| node.table().filter(|table| table.leftover.is_some()))
+    }
+
     /// SHA-256 over a canonical text of the graph, as hexadecimal digits. Of the graph as it was planned: one that has adopted
     /// other uids has another.
     #[must_use]

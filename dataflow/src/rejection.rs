@@ -19,6 +19,7 @@
 //! ```
 
 use std::fmt;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
 use std::time::Duration;
 
@@ -85,6 +86,8 @@ pub struct Rejections {
     /// Added to the reason of a row that blocks its sink.
     advice: &'static str,
     redact: OnceLock<Redact>,
+    earlier_failures: OnceLock<Vec<String>>,
+    awaits_checkpoint: AtomicBool,
     state: Mutex<RejectionState>,
 }
 
@@ -135,6 +138,29 @@ impl Rejections {
     /// Has secrets removed from every reason. Only the first call counts.
     pub fn redact_with(&self, redact: Redact) {
         self.redact.get_or_init(|| redact);
+    }
+
+    /// Sets [`Self::earlier_failures`]. Only the first call counts.
+    pub fn set_earlier_failures(&self, origins: Vec<String>) {
+        self.earlier_failures.get_or_init(|| origins);
+    }
+
+    /// The origins of the input records on which the job's earlier attempts have failed with a permanent error, as their readers
+    /// have named them. A reader may wait for a checkpoint before such a record, so that deleting it loses no other record.
+    #[must_use]
+    pub fn earlier_failures(&self) -> &[String] {
+        self.earlier_failures.get().map_or(&[], Vec::as_slice)
+    }
+
+    /// Begins or ends that wait. The leader takes checkpoints early meanwhile.
+    pub fn set_awaits_checkpoint(&self, is_waiting: bool) {
+        self.awaits_checkpoint.store(is_waiting, Ordering::Relaxed);
+    }
+
+    /// See [`Self::set_awaits_checkpoint`].
+    #[must_use]
+    pub fn awaits_checkpoint(&self) -> bool {
+        self.awaits_checkpoint.load(Ordering::Relaxed)
     }
 
     fn lock(&self) -> MutexGuard<'_, RejectionState> {

@@ -26,6 +26,14 @@ pub const LONG_HISTORY: &str = "snapshots that every commit to a table has to re
 /// problem.
 pub const SMALL_FILES: &str = "small files that a sink has written since the job's last restart";
 
+/// The warning by which a CDC source reports that its publication breaks the application's writes, with [`Warnings::set`]. The
+/// leader lists it as a problem.
+pub const REFUSED_WRITES: &str = "published tables whose UPDATE and DELETE PostgreSQL refuses";
+
+/// The warning by which a sink reports changes that keep checkpoints from completing, with [`Warnings::set`]. The leader lists
+/// it as a problem.
+pub const REPLAY_CONFLICTS: &str = "conflicting changes that wait until the job has caught up with its input";
+
 /// The warning of a restore, a fallback or a rollback that cannot delete all keys which an upsert table has got since.
 pub const KEPT_KEYS: &str = "subtasks whose table may keep keys that were written after the restored state";
 
@@ -75,6 +83,9 @@ impl Warnings {
     pub fn set(&self, what: &str, count: u64, example: impl FnOnce() -> String) {
         let mut kinds = self.kinds.lock().unwrap_or_else(PoisonError::into_inner);
         if let Some(known) = kinds.iter_mut().find(|note| note.what == what) {
+            if known.count == 0 && count > 0 {
+                known.example = example().chars().take(WARNING_EXAMPLE_CHARS_MAX).collect();
+            }
             known.count = count;
             return;
         }

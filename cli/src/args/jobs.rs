@@ -96,7 +96,7 @@ pub enum CheckpointsCommand {
         #[command(flatten)]
         target: ClusterTarget,
     },
-    /// List what ended and forgotten jobs have left in snapshot storage, and the unused artifacts, with their sizes
+    /// List what ended and forgotten jobs have left in snapshot storage, their replication slots, and the unused artifacts
     Leftovers {
         /// The job's name, its id, or a unique prefix of its id [default: all jobs, and the artifacts]
         #[arg(value_name = "JOB")]

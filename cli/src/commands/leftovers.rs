@@ -8,7 +8,7 @@ use crate::output::console::{print, print_json};
 use crate::output::{TerminalTable, bytes, colours, count, or_dash, shortened};
 use holdfast_local::exit::Exit;
 use holdfast_rest::client::{Idempotency, Method, RestClient, RestRequest};
-use holdfast_rest::model::{Leftover, Leftovers, UNUSED_ARTIFACTS};
+use holdfast_rest::model::{Leftover, Leftovers, SLOTS_SUFFIX, UNUSED_ARTIFACTS};
 use serde_json::json;
 
 /// Lists the leftovers of one job or of all, and deletes them if the user asks for that.
@@ -23,11 +23,20 @@ pub(super) async fn leftovers(
         None => None,
     };
     let found = match (&job, deletes) {
-        (Some(job), true) => vec![delete(&client, job).await?],
+        (Some(job), true) => {
+            let objects = delete(&client, job).await?;
+            let slots = delete(&client, &format!("{job}{SLOTS_SUFFIX}")).await?;
+            std::iter::once(objects)
+                .chain((slots.objects > 0).then_some(slots))
+                .collect()
+        }
         (None, true) => delete_all(&client).await?,
         (_, false) => {
             let mut all = list(&client).await?;
-            all.retain(|leftover| job.as_ref().is_none_or(|job| leftover.id == *job));
+            all.retain(|leftover| {
+                job.as_ref()
+                    .is_none_or(|job| leftover.id.starts_with(job.as_str()))
+            });
             all
         }
     };
@@ -35,9 +44,12 @@ pub(super) async fn leftovers(
         OutputFormat::Json => print_json(&json!({ "deleted": deletes, "leftovers": found }))?,
         OutputFormat::Table => print(&report(&found, deletes)),
     }
-    match (job, found.first().and_then(|only| only.kept_because.as_ref())) {
+    match (
+        job,
+        found.iter().find_map(|leftover| leftover.kept_because.as_ref()),
+    ) {
         (Some(job), Some(reason)) if deletes => Err(CliError::error(format!(
-            "the objects of job {job} are kept: {reason}"
+            "leftovers of job {job} are kept: {reason}"
         ))),
         _ => Ok(Exit::Ok),
     }
@@ -59,7 +71,10 @@ async fn delete(client: &RestClient, id: &str) -> Result<Leftover, CliError> {
 
 async fn delete_all(client: &RestClient) -> Result<Vec<Leftover>, CliError> {
     let mut outcomes = Vec::new();
-    for listed in list(client).await? {
+    let mut all = list(client).await?;
+    // A slot is kept as long as a checkpoint needs it.
+    all.sort_by_key(|listed| listed.id.ends_with(SLOTS_SUFFIX));
+    for listed in all {
         if listed.id != UNUSED_ARTIFACTS {
             outcomes.push(delete(client, &listed.id).await?);
         }
@@ -96,8 +111,11 @@ fn report(found: &[Leftover], is_deleted: bool) -> String {
     } else {
         "--delete would delete"
     };
+    let described =
+        |leftover: &Leftover| Some(format!("{} is {}\n", leftover.id, leftover.description.as_ref()?));
+    let slots: String = found.iter().filter_map(described).collect();
     format!(
-        "{}\n{verb} {}; {} are kept\n",
+        "{}\n{slots}{verb} {}; {} are kept\n",
         table.render(colours()),
         size(false),
         size(true)

@@ -5,13 +5,14 @@ use crate::core::table::{CdcStartup, CdcTable};
 use crate::hub::{self, CdcDeliveries, CdcHub, CdcReaderLink};
 use crate::options::LogAccess;
 use crate::position::{ChangeLogPosition, ServerPosition};
+use crate::postgres::leftover;
 use holdfast_common::CheckpointId;
 use holdfast_common::clock::SharedClock;
 use holdfast_common::features::RESNAPSHOTS;
 use holdfast_dataflow::compatibility::SourceEdits;
 use holdfast_dataflow::connector::{
-    Changelog, ConnectorError, Source, SourceBatch, SourceContext, SourceLag, SourcePoll, SourceProperties,
-    SourceReader, SplitState,
+    Changelog, ConnectorError, ServerLeftover, Source, SourceBatch, SourceContext, SourceLag, SourcePoll,
+    SourceProperties, SourceReader, SplitState,
 };
 use holdfast_dataflow::graph::TableSpec;
 use holdfast_dataflow::resnapshot::{ResnapshotEffect, SnapshotSupport, TruncateSinks};
@@ -74,6 +75,20 @@ impl Source for CdcSource {
                 )
             }),
             has_lookup: Ok(false),
+        }
+    }
+
+    fn find_leftover(&self) -> Result<Option<ServerLeftover>, ConnectorError> {
+        match self.properties().leftover {
+            Some(_) => leftover::find_slot(&self.1),
+            None => Ok(None),
+        }
+    }
+
+    fn delete_leftover(&self) -> Result<(), ConnectorError> {
+        match self.properties().leftover {
+            Some(_) => leftover::drop_slot(&self.1),
+            None => Ok(()),
         }
     }
 

@@ -7,6 +7,7 @@ use super::table::JdbcTable;
 use holdfast_base::async_sink::{self, FlushQueue, Flusher, WriteObstacle, WriteReport};
 use holdfast_dataflow::connector::{ConnectorError, ConnectorErrorKind, SinkContext};
 use holdfast_dataflow::rejection::{RecordOrigin, Rejected};
+use holdfast_dataflow::warnings::REPLAY_CONFLICTS;
 use holdfast_sql_client::{ChangeBuffer, Error, Reporter, TableLocation, TableWarning, TableWriter};
 use std::collections::VecDeque;
 use std::sync::{Arc, OnceLock};
@@ -85,6 +86,7 @@ pub(super) async fn run(
         replay: (context.is_replaying && !table.remote.key.is_empty())
             .then(|| ReplayConflicts::new(&table.remote)),
         returned: VecDeque::new(),
+        last_conflict: String::new(),
     };
     queue.serve(flusher).await
 }
@@ -105,6 +107,8 @@ struct JdbcFlusher<'a> {
     replay: Option<ReplayConflicts<'a>>,
     /// The ordinals of the next pending rows, if the replay has left them over.
     returned: VecDeque<u64>,
+    /// The database's reason for the change that was last set aside.
+    last_conflict: String,
 }
 
 /// One wait for later changes. It counts for all rows that were pending when it began, so that many rejected rows do not
@@ -168,6 +172,7 @@ impl Flusher<ChangeBuffer> for JdbcFlusher<'_> {
             self.count_replayed(dropped);
         }
         self.advance(settled);
+        self.report_set_aside();
         if !self.has_set_aside() {
             queue.pass_barriers(self.ordinal());
         }
@@ -190,6 +195,7 @@ impl Flusher<ChangeBuffer> for JdbcFlusher<'_> {
         if !self.has_set_aside() {
             return Ok(());
         }
+        self.report_set_aside();
         let reason = format!(
             "{}: rows conflict with others, which may be ahead of the job; they are written or rejected when the job has caught \
              up with its input",
@@ -214,6 +220,12 @@ impl JdbcFlusher<'_> {
         self.replay.as_ref().is_some_and(|replay| !replay.is_empty())
     }
 
+    fn report_set_aside(&self) {
+        let changes = self.replay.as_ref().map_or(0, ReplayConflicts::overdue);
+        let example = || format!("{}: {}", self.table, self.last_conflict);
+        self.context.warnings.set(REPLAY_CONFLICTS, changes, example);
+    }
+
     fn count_replayed(&self, changes: u64) {
         let example = || format!("{}: the table was ahead of the job's input", self.table);
         self.context.warnings.report(SUPERSEDED, changes, example);
@@ -224,6 +236,7 @@ impl JdbcFlusher<'_> {
         let Some(replay) = self.replay.take() else {
             return Ok(());
         };
+        self.report_set_aside();
         let settled = replay.settle(&mut self.writer).await;
         let (changes, ordinals) = settled.map_err(|error| self.table.failed(&error))?;
         self.first_ordinal = self.position() - ordinals.len() as u64;
@@ -257,7 +270,7 @@ impl JdbcFlusher<'_> {
         queue: &mut FlushQueue<ChangeBuffer>,
     ) -> Result<WriteObstacle, ConnectorError> {
         if error.kind.depends_on_other_rows()
-            && (self.set_aside() || self.skip_superseded(error) || self.wait_for_successors(queue).await)
+            && (self.set_aside(error) || self.skip_superseded(error) || self.wait_for_successors(queue).await)
         {
             return Ok(WriteObstacle::Handled);
         }
@@ -269,12 +282,13 @@ impl JdbcFlusher<'_> {
     }
 
     /// During a replay, moves past the next row and keeps it. Returns whether it has.
-    fn set_aside(&mut self) -> bool {
+    fn set_aside(&mut self, error: &Error) -> bool {
         let ordinal = self.ordinal();
         let Some(replay) = &mut self.replay else {
             return false;
         };
         let dropped = replay.set_aside(&self.pending, self.next, ordinal);
+        self.last_conflict = error.to_string();
         self.count_replayed(dropped);
         self.advance(1);
         true

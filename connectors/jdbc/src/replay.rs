@@ -13,6 +13,8 @@ use tokio::time::Instant;
 const WAIT_MAX: Duration = Duration::from_secs(600);
 /// The same for the memory of those changes, which are few of all.
 const BYTES_MAX: usize = 64 << 20;
+/// A replay without a backlog is shorter, as a rule.
+const REPORT_AFTER: Duration = Duration::from_secs(10);
 
 type TextRow = Vec<Option<Vec<u8>>>;
 
@@ -54,6 +56,14 @@ impl<'a> ReplayConflicts<'a> {
 
     pub(super) fn is_empty(&self) -> bool {
         self.by_key.is_empty()
+    }
+
+    /// The number of changes that are set aside, once the wait for their successors is long.
+    pub(super) fn overdue(&self) -> u64 {
+        match self.since.elapsed() >= REPORT_AFTER {
+            true => self.by_key.len() as u64,
+            false => 0,
+        }
     }
 
     /// Whether it is time to [`Self::settle`].

@@ -11,6 +11,7 @@ mod commit;
 mod edits;
 mod errors;
 mod factory;
+mod failed_record;
 mod fetcher;
 mod group;
 mod kerberos_login;

@@ -9,11 +9,12 @@ use holdfast_kafka_client::{EpochEnd, KafkaRecord, TopicId, TopicMetadata};
 /// Version 1 has the two offsets. Version 2 adds the leader epoch and its start (-1 for none), and the topic id (zeros for none).
 /// Version 3 has the cluster's checksum before the topic id. A position that has none is stored as version 2.
 /// Version 4 has the time of catching up (0 for none), the [`RecordMark`] (offset -1 for none) and the [`SnapshotPhase`], and
-/// then a whole position of an earlier version.
+/// then a whole position of an earlier version. The phase's byte also has the bit [`NEXT_HAS_FAILED`].
 const OFFSETS_ONLY: u8 = 1;
 const WITH_TOPIC_ID: u8 = 2;
 const WITH_CLUSTER: u8 = 3;
 const WITH_HISTORY: u8 = 4;
+const NEXT_HAS_FAILED: u8 = 0x80;
 
 /// A topic's partition, as split and in messages.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
@@ -40,6 +41,17 @@ impl TopicPartition {
             topic: topic.to_owned(),
             partition: partition.parse().ok()?,
         })
+    }
+
+    /// The origin of a record, for errors and dead letters.
+    pub(super) fn origin(&self, offset: i64) -> String {
+        format!("{self}, offset {offset}")
+    }
+
+    /// The inverse of [`Self::origin`]. `None` for a record of other input.
+    pub(super) fn offset_of(&self, origin: &str) -> Option<i64> {
+        let offset = origin.rsplit(' ').next()?.parse().ok()?;
+        (self.origin(offset) == origin).then_some(offset)
     }
 
     /// The subtask that reads it, as in Flink: partitions of a topic go round, and topics begin at different subtasks.
@@ -79,6 +91,8 @@ impl RecordMark {
 pub(super) struct EmittedRecords {
     pub(super) last: Option<RecordMark>,
     pub(super) snapshot: SnapshotPhase,
+    /// The offset of a record on which the job has failed. It counts only while that record is the next.
+    pub(super) failed: Option<i64>,
 }
 
 /// The next offset to emit, and the first that is not read any more.
@@ -194,7 +208,12 @@ impl PartitionPosition {
             out.extend_from_slice(&last.map_or(-1, |last| last.offset).to_le_bytes());
             out.extend_from_slice(&last.map_or(0, |last| last.timestamp_ms).to_le_bytes());
             out.extend_from_slice(&last.map_or(0, |last| last.bytes).to_le_bytes());
-            out.push(self.emitted.snapshot as u8);
+            let flag = if self.is_at_failed_record() {
+                NEXT_HAS_FAILED
+            } else {
+                0
+            };
+            out.push(self.emitted.snapshot as u8 | flag);
         }
         out.push(match (cluster, has_topic_id) {
             (Some(_), _) => WITH_CLUSTER,
@@ -222,14 +241,17 @@ impl PartitionPosition {
             timestamp_ms: bytes.try_get_i64_le().ok()?,
             bytes: bytes.try_get_u32_le().ok()?,
         };
+        let flags = bytes.try_get_u8().ok()?;
+        let offsets = Self::decode_offsets(bytes)?;
         let emitted = EmittedRecords {
             last: (last.offset >= 0).then_some(last),
-            snapshot: SnapshotPhase::of_code(bytes.try_get_u8().ok()?)?,
+            snapshot: SnapshotPhase::of_code(flags & !NEXT_HAS_FAILED)?,
+            failed: (flags & NEXT_HAS_FAILED != 0).then_some(offsets.next),
         };
         Some(Self {
             caught_up_ms,
             emitted,
-            ..Self::decode_offsets(bytes)?
+            ..offsets
         })
     }
 
@@ -262,6 +284,10 @@ impl PartitionPosition {
                 ))),
             };
         topic_partitions.map(decode).collect()
+    }
+
+    pub(super) fn is_at_failed_record(self) -> bool {
+        self.emitted.failed == Some(self.next)
     }
 
     pub(super) fn is_at_end(self) -> bool {
@@ -368,6 +394,7 @@ mod tests {
             emitted: EmittedRecords {
                 last: Some(last),
                 snapshot: SnapshotPhase::After,
+                failed: Some(5),
             },
             ..with_cluster
         };

@@ -1,6 +1,7 @@
 //! Converts fetched records into rows on the slot thread, and tracks the positions of what it has emitted.
 
 use super::errors;
+use super::failed_record::FailedRecordWait;
 use super::fetcher::{CheckpointedPositions, FetcherEvent, KafkaFetcher, PartitionFetch};
 use super::lag::ConsumerLag;
 use super::position::{EmittedRecords, PartitionPosition, RecordMark, TopicPartition, placeholder_split};
@@ -55,6 +56,8 @@ struct PartitionSplit {
     position: PartitionPosition,
     /// Replaces that of `position`, which comes from the fetcher.
     emitted: EmittedRecords,
+    /// The records on which earlier attempts have failed.
+    failed_offsets: Vec<i64>,
     status: Status,
     /// The last answer that was not silent, or the first of all, and the last answer.
     idle: Option<(Instant, Instant)>,
@@ -84,6 +87,8 @@ pub(super) struct KafkaReader {
     last_batch: Option<(usize, Arc<Vec<i64>>)>,
     /// Waits until the rows before its record are emitted.
     failure: Option<ConnectorError>,
+    /// Nothing is emitted meanwhile.
+    failed_record_wait: Option<FailedRecordWait>,
     /// Whether the next record is a truncate event whose first [`SourcePoll::Marker`] was returned.
     has_announced_truncate: bool,
     /// What the last snapshot had, for when its checkpoint is complete.
@@ -143,6 +148,7 @@ impl KafkaReader {
             continued_from,
             last_batch: None,
             failure: None,
+            failed_record_wait: None,
             has_announced_truncate: false,
             saved: CheckpointedPositions::new(),
             unwritten: CheckpointedPositions::new(),
@@ -168,7 +174,12 @@ impl KafkaReader {
             if position.is_at_end() {
                 self.finished.push(self.splits.len());
             }
+            let failures = self.context.rejections.earlier_failures().iter();
+            let failed_offsets = failures
+                .filter_map(|origin| topic_partition.offset_of(origin))
+                .collect();
             self.splits.push(PartitionSplit {
+                failed_offsets,
                 topic_partition: Arc::new(topic_partition),
                 position,
                 emitted: position.emitted,
@@ -213,6 +224,10 @@ impl KafkaReader {
                 .send_if_modified(|paused| paused.insert(fetch_result.split));
             queued.push(fetch_result);
             return;
+        }
+        if fetch_result.is_reset {
+            split.emitted.last = None;
+            split.emitted.failed = None;
         }
         let since = split
             .idle
@@ -260,6 +275,7 @@ impl KafkaReader {
             topic_partition,
             position,
             emitted,
+            failed_offsets,
             ..
         } = &mut self.splits[split];
         let end = fetch_result.to;
@@ -271,6 +287,16 @@ impl KafkaReader {
                 return true;
             }
             if work >= max_rows || bytes >= BATCH_BYTES_MAX || truncates {
+                return false;
+            }
+            if failed_offsets.contains(&record.offset) && emitted.failed != Some(record.offset) {
+                // The offsets that this passes have no rows.
+                if batch.leader_epoch >= 0 {
+                    position.read_in_epoch(batch.leader_epoch, position.next, end.epoch);
+                }
+                position.next = record.offset;
+                emitted.failed = Some(record.offset);
+                self.failed_record_wait = Some(FailedRecordWait::begin(&self.context.rejections));
                 return false;
             }
             let outcome = match self.rows.push(batch, record) {
@@ -363,11 +389,6 @@ impl KafkaReader {
     fn stored_position(&self, split: &PartitionSplit) -> Option<PartitionPosition> {
         let mut position = split.position;
         position.emitted = split.emitted;
-        // The position has gone back if the log was truncated or recreated.
-        position.emitted.last = split
-            .emitted
-            .last
-            .filter(|last| last.offset < split.position.next);
         let Status::Deleted { since } = split.status else {
             return (split.status == Status::Exists).then_some(position);
         };
@@ -393,7 +414,7 @@ fn reject(
         return Err(error);
     }
     let reason = error.to_string();
-    let origin = format!("{topic_partition}, offset {}", record.offset);
+    let origin = topic_partition.origin(record.offset);
     let message = format!("{origin}: {reason}");
     let verdict = context.rejections.reject(Rejected {
         reason,
@@ -417,6 +438,10 @@ impl SourceReader for KafkaReader {
         demand: &dyn Fn(usize) -> SplitDemand,
     ) -> Result<SourcePoll, ConnectorError> {
         self.failure.clone().map_or(Ok(()), Err)?;
+        self.failed_record_wait.take_if(|wait| wait.has_timed_out());
+        if self.failed_record_wait.is_some() {
+            return Ok(SourcePoll::Pending(FALLBACK_POLL_INTERVAL));
+        }
         loop {
             if let Some(split) = self.finished.pop() {
                 return Ok(SourcePoll::SplitFinished(split));
@@ -447,7 +472,7 @@ impl SourceReader for KafkaReader {
         let (split, offsets) = self.last_batch.clone()?;
         let topic_partition = self.splits[split].topic_partition.clone();
         Some(Arc::new(move |row| match offsets.get(row) {
-            Some(offset) => format!("{topic_partition}, offset {offset}"),
+            Some(offset) => topic_partition.origin(*offset),
             None => topic_partition.to_string(),
         }))
     }
@@ -498,6 +523,9 @@ impl SourceReader for KafkaReader {
     fn snapshot(&mut self) -> Result<Vec<SplitState>, ConnectorError> {
         let mut states = Vec::new();
         self.saved.clear();
+        if let Some(wait) = &mut self.failed_record_wait {
+            wait.is_in_snapshot = true;
+        }
         for split in &self.splits {
             let Some(position) = self.stored_position(split) else {
                 continue;
@@ -514,6 +542,7 @@ impl SourceReader for KafkaReader {
 
     fn notify_checkpoint_complete(&mut self, _: CheckpointId) {
         // Only one checkpoint is in flight at a time.
+        self.failed_record_wait.take_if(|wait| wait.is_in_snapshot);
         let mut written = std::mem::take(&mut self.saved);
         if self.reading.precedes_held_sink {
             written = std::mem::replace(&mut self.unwritten, written);

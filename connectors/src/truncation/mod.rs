@@ -14,8 +14,8 @@ mod tests;
 use holdfast_common::features::TRUNCATE_EVENTS;
 use holdfast_dataflow::compatibility::SourceEdits;
 use holdfast_dataflow::connector::{
-    Changelog, ConnectorError, Lookup, LookupContext, Replay, Source, SourceContext, SourceProperties,
-    SourceReader, SplitState,
+    Changelog, ConnectorError, Lookup, LookupContext, Replay, ServerLeftover, Source, SourceContext,
+    SourceProperties, SourceReader, SplitState,
 };
 use holdfast_dataflow::graph::TableSpec;
 use holdfast_dataflow::resnapshot::{ResnapshotEffect, SnapshotSupport};
@@ -30,9 +30,7 @@ pub(crate) fn source(
     create: impl FnOnce(&TableSpec) -> Result<Arc<dyn Source>, ConnectorError>,
 ) -> Result<Arc<dyn Source>, ConnectorError> {
     // A dead-letter table takes the event, like any other record that the format does not turn into rows.
-    let may_apply = table.resnapshot != ResnapshotEffect::Duplicates
-        && table.snapshots == SnapshotSupport::None
-        && table.dead_letter.is_none();
+    let may_apply = table.resnapshot != ResnapshotEffect::Duplicates && table.dead_letter.is_none();
     let table = TableSpec {
         truncate_events: may_apply.then(Arc::default),
         ..table.clone()
@@ -64,8 +62,11 @@ impl Source for TruncatingSource {
     ) -> Result<Box<dyn SourceReader>, ConnectorError> {
         let (tallies, own): (Vec<_>, Vec<_>) = restored.into_iter().partition(RowTally::is_in);
         let inner = self.inner.reader(context.clone(), own)?;
-        let applies =
-            context.feature_level >= TRUNCATE_EVENTS && self.properties().changelog == Changelog::Retract;
+        let properties = self.properties();
+        // A connector that reads snapshots applies `TRUNCATE` itself.
+        let applies = context.feature_level >= TRUNCATE_EVENTS
+            && properties.changelog == Changelog::Retract
+            && properties.snapshots == SnapshotSupport::None;
         let Some(events) = self.table.truncate_events.clone().filter(|_| applies) else {
             return Ok(inner);
         };
@@ -99,6 +100,14 @@ impl Source for TruncatingSource {
             from: replay.from.as_deref().map(without_tallies),
             to: replay.to.as_deref().map(without_tallies),
         })
+    }
+
+    fn find_leftover(&self) -> Result<Option<ServerLeftover>, ConnectorError> {
+        self.inner.find_leftover()
+    }
+
+    fn delete_leftover(&self) -> Result<(), ConnectorError> {
+        self.inner.delete_leftover()
     }
 
     fn lookup(&self, keys: &[usize], context: LookupContext) -> Result<Box<dyn Lookup>, ConnectorError> {

@@ -128,6 +128,7 @@ pub(super) async fn current_problems(api: &Api, moment: &ApiSnapshot) -> Vec<Pro
     ));
     found.extend(process_problems::expiring_yarn_token());
     found.extend(super::backup::problem(api));
+    found.extend(super::replication_slots::problems(api));
     found.extend(super::recovery::problem(api, &moment.state));
     found.extend(super::user_code::missing_artifacts(api, &moment.state));
     found.sort_by_key(|problem| problem.severity != "error");

@@ -5,6 +5,7 @@
 
 use super::damage::cluster_of;
 use super::jobs::job_id;
+use super::replication_slots;
 use super::user_code::unused_artifacts;
 use super::{Api, ApiError, ApiState, JsonResult};
 use crate::recovery::{records, takeover};
@@ -15,7 +16,7 @@ use holdfast_common::limits::STORAGE_DELETE_OBJECTS_MAX;
 use holdfast_common::{ClusterId, JobId, generation, layout};
 use holdfast_machine::Command;
 use holdfast_machine::recovery::JobRecord;
-use holdfast_rest::model::{Leftover, Leftovers, UNUSED_ARTIFACTS};
+use holdfast_rest::model::{Leftover, Leftovers, SLOTS_SUFFIX, UNUSED_ARTIFACTS};
 use std::collections::BTreeMap;
 
 /// Paths with their sizes in bytes.
@@ -90,6 +91,7 @@ pub(super) async fn list(State(api): ApiState) -> JsonResult<Leftovers> {
             leftovers.push(of_job(&state, *id, recorded.get(id).copied(), objects));
         }
     }
+    leftovers.extend(replication_slots::list(&api).await);
     if !artifacts.is_empty() {
         leftovers.push(sum(UNUSED_ARTIFACTS.to_owned(), "UNUSED", &artifacts));
     }
@@ -101,11 +103,12 @@ pub(super) async fn list(State(api): ApiState) -> JsonResult<Leftovers> {
 pub(super) async fn delete(State(api): ApiState, Path(id): Path<String>) -> JsonResult<Leftover> {
     api.deps.handle.read_index().await?;
     let cluster = cluster_of(&api.moment())?;
-    let leftover = match id.as_str() {
-        UNUSED_ARTIFACTS => delete_artifacts(&api, cluster).await?,
-        job => delete_job(&api, cluster, job_id(job)?).await?,
+    let leftover = match (id.as_str(), id.strip_suffix(SLOTS_SUFFIX)) {
+        (UNUSED_ARTIFACTS, _) => delete_artifacts(&api, cluster).await?,
+        (_, Some(job)) => replication_slots::delete(&api, job_id(job)?).await,
+        (job, None) => delete_job(&api, cluster, job_id(job)?).await?,
     };
-    if leftover.kept_because.is_none() {
+    if leftover.kept_because.is_none() && leftover.objects > 0 {
         tracing::info!(
             id,
             objects = leftover.objects,

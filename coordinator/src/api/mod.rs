@@ -34,6 +34,7 @@ mod persistent_catalog;
 mod process_problems;
 mod recorder;
 mod recovery;
+mod replication_slots;
 mod results;
 mod routing;
 mod server;
@@ -121,6 +122,7 @@ pub(crate) struct Api {
     user_code: user_code::UserCodeGate,
     history: history::MetricsHistory,
     outdated_plans: outdated_plans::OutdatedPlans,
+    retaining_slots: replication_slots::RetainingSlots,
     recoveries: parking_lot::Mutex<metrics::RecoveryDurations>,
     /// Events of the timeline that the log does not have yet.
     unwritten: tokio::sync::watch::Sender<Vec<crate::timeline::TimelineEvent>>,
@@ -157,6 +159,7 @@ impl Api {
             user_code: user_code::UserCodeGate::new(user_code::UserCodePolicy::new(&deps.config, protection)),
             history: history::MetricsHistory::default(),
             outdated_plans: outdated_plans::OutdatedPlans::default(),
+            retaining_slots: replication_slots::RetainingSlots::default(),
             recoveries: parking_lot::Mutex::default(),
             unwritten: tokio::sync::watch::Sender::default(),
             changing_catalog: tokio::sync::Mutex::default(),

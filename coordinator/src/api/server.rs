@@ -53,6 +53,7 @@ pub async fn serve(listener: TcpListener, deps: ApiDeps) -> std::io::Result<()> 
     connections.spawn(user_code::collect_artifacts(api.clone()));
     connections.spawn(user_code::watch_artifacts(api.clone()));
     connections.spawn(super::summaries::summarize_ended_jobs(api.clone()));
+    connections.spawn(super::replication_slots::watch_slots(api.clone()));
     connections.spawn(sql_gateway.expire_sessions());
     loop {
         let Some(permit) = open.make_room().await else {

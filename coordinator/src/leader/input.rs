@@ -251,6 +251,8 @@ pub enum FromWorker {
         error: String,
         /// The same input fails in the same way.
         permanent: bool,
+        /// The origin of the input record at fault; empty if it is unknown.
+        failed_record: String,
     },
     /// A task's state is in storage.
     Ack {

@@ -140,6 +140,7 @@ pub fn message(message: WorkerMessage) -> Result<FromWorker, WorkerMessageError>
             status: m.status(),
             error: m.error,
             permanent: m.permanent,
+            failed_record: m.failed_record,
         },
         Body::Ack(m) => FromWorker::Ack {
             job: job(&m.job_id)?,

@@ -475,6 +475,9 @@ pub struct EndedJobSummary {
     /// The job is a SELECT.
     #[prost(bool, tag = "4")]
     pub is_query: bool,
+    /// A source may have left something on its server, such as a replication slot.
+    #[prost(bool, tag = "5")]
+    pub has_server_leftovers: bool,
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct RecordDirectories {

@@ -291,7 +291,7 @@ pub struct TaskReport {
     /// CPU time of the slot thread in the subtask's steps.
     #[prost(uint64, tag = "83")]
     pub cpu_time_ms: u64,
-    /// Of a sink: the changes that wait for a checkpoint to complete.
+    /// Of a sink: the changes that wait for a checkpoint to complete. A source that waits before a failed record counts that.
     #[prost(uint64, tag = "100")]
     pub held_changes: u64,
 }
@@ -645,6 +645,9 @@ pub struct TaskState {
     /// The same input fails in the same way, also in a dry run.
     #[prost(bool, tag = "7")]
     pub permanent: bool,
+    /// The origin of the input record at fault, if it is known.
+    #[prost(string, tag = "120")]
+    pub failed_record: ::prost::alloc::string::String,
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct Ack {
@@ -849,6 +852,9 @@ pub struct Deploy {
     /// A sink keeps a rejected row and retries it, instead of failing the attempt.
     #[prost(bool, tag = "17")]
     pub retry_rejected_rows: bool,
+    /// The origins of the input records on which earlier attempts have failed. From feature level 5 on.
+    #[prost(string, repeated, tag = "120")]
+    pub failed_records: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
     /// Another script took the restored checkpoint: which state each operator takes, as JSON (dataflow/src/compatibility).
     #[prost(bytes = "bytes", tag = "70")]
     pub state_mapping: ::prost::bytes::Bytes,

@@ -265,6 +265,9 @@ impl Agent {
                         vertex: vertex.0,
                         subtask,
                         status: status.into(),
+                        failed_record: (error.and_then(|error| error.failed_record()))
+                            .unwrap_or_default()
+                            .to_owned(),
                         permanent: error.is_some_and(|error| error.kind() == ErrorKind::Permanent),
                         error: error.map(ToString::to_string).unwrap_or_default(),
                         ..TaskState::default()

@@ -196,6 +196,7 @@ async fn deploy_tasks(work: &DeployWork, job: JobId, attempt: AttemptId) -> Resu
         errors: ErrorHandling {
             is_dry_run: command.dry_run,
             retry_rejected_rows: command.retry_rejected_rows,
+            failed_records: command.failed_records.clone(),
         },
     };
     let deployed = services.engine.deploy(deployment).await;

@@ -9,8 +9,8 @@
 use holdfast_common::{CheckpointId, JobId};
 use holdfast_dataflow::compatibility::SourceEdits;
 use holdfast_dataflow::connector::{
-    ConnectorError, Lookup, LookupContext, Replay, SnapshotChanges, Source, SourceContext, SourceLag,
-    SourcePoll, SourceProperties, SourceReader, SplitDemand, SplitState, Wake,
+    ConnectorError, Lookup, LookupContext, Replay, ServerLeftover, SnapshotChanges, Source, SourceContext,
+    SourceLag, SourcePoll, SourceProperties, SourceReader, SplitDemand, SplitState, Wake,
 };
 use holdfast_dataflow::rejection::RowOrigins;
 use holdfast_dataflow::resnapshot::TruncateSinks;
@@ -142,6 +142,14 @@ impl Source for PausableSource {
 
     fn check_replay(&self, replay: &Replay) -> Result<(), ConnectorError> {
         self.source.check_replay(replay)
+    }
+
+    fn find_leftover(&self) -> Result<Option<ServerLeftover>, ConnectorError> {
+        self.source.find_leftover()
+    }
+
+    fn delete_leftover(&self) -> Result<(), ConnectorError> {
+        self.source.delete_leftover()
     }
 
     fn lookup(&self, keys: &[usize], context: LookupContext) -> Result<Box<dyn Lookup>, ConnectorError> {

@@ -77,12 +77,14 @@ pub struct Deployment {
 }
 
 /// What an attempt does about permanent errors. The default fails on them.
-#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct ErrorHandling {
     /// The attempt only finds out whether an error is gone: it writes no output and takes no checkpoint.
     pub is_dry_run: bool,
     /// A sink keeps a rejected row and retries it.
     pub retry_rejected_rows: bool,
+    /// See [`holdfast_dataflow::rejection::Rejections::earlier_failures`].
+    pub failed_records: Vec<String>,
 }
 
 /// A checkpoint's state, as far as this worker's vertices need it.

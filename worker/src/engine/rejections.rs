@@ -139,6 +139,8 @@ impl TaskRejections {
                 this.of_source = rejections;
             }
         }
+        this.of_source
+            .set_earlier_failures(deployment.errors.failed_records.clone());
         this.connect_operators(vertex, &of_operators);
         Ok(this)
     }
@@ -252,7 +254,10 @@ impl TaskRejections {
             .tracer
             .as_ref()
             .and_then(|tracer| tracer.origin_of_call(&error));
-        let error = error.caused_by(origin);
+        let error = match self.of_source.failed() {
+            Some(RecordOrigin::Position(record)) => error.of_undecoded_record(record),
+            _ => error.caused_by(origin),
+        };
         let rejected = self.of_source.failed().or_else(|| self.of_sink.failed());
         let error = error.skippable(rejected.is_some_and(|origin| origin != RecordOrigin::Table));
         match self.of_sink.failed() {

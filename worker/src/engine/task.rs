@@ -280,6 +280,8 @@ impl StreamTask {
         }
         self.read_mail()?;
         self.rejections.report_blocked_row(&self.cell, now_ms);
+        self.cell
+            .set_source_waits(self.rejections.of_source.awaits_checkpoint());
         let (mut units, mut wait) = (0, None);
         while units < polls_max {
             wait = self.work(now_ms)?;

@@ -167,6 +167,7 @@ pub struct TaskCell {
     cancelled: AtomicBool,
     /// The task is gone from its slot.
     gone: AtomicBool,
+    source_waits: AtomicBool,
     mail: Mutex<VecDeque<Mail>>,
     has_mail: AtomicBool,
     blocked_row: Mutex<Option<BlockedRow>>,
@@ -191,6 +192,7 @@ impl TaskCell {
             status: AtomicI32::new(TaskStatus::Initializing as i32),
             cancelled: AtomicBool::new(false),
             gone: AtomicBool::new(false),
+            source_waits: AtomicBool::new(false),
             mail: Mutex::new(VecDeque::new()),
             has_mail: AtomicBool::new(false),
             blocked_row: Mutex::new(None),
@@ -272,6 +274,11 @@ impl TaskCell {
         });
     }
 
+    /// Sets whether the task's source waits for a checkpoint. The report counts its record as a held change.
+    pub fn set_source_waits(&self, waits: bool) {
+        self.source_waits.store(waits, Ordering::Relaxed);
+    }
+
     /// An object of the task's checkpoints was missing or damaged, and its state has been written again.
     pub fn report_repaired(&self, error: String, at_ms: u64) {
         let what = "objects in snapshot storage that were missing or damaged, and were written again";
@@ -330,7 +337,7 @@ impl TaskCell {
             has_generated_times: matches!(c.source_lag.get(), Some(SourceLag::GeneratedTimes)),
             dead_letter_records: read(&c.dead_letters),
             cpu_time_ms: read(&c.cpu_us) / 1000,
-            held_changes: read(&c.held_changes),
+            held_changes: read(&c.held_changes) + u64::from(self.source_waits.load(Ordering::Relaxed)),
             operators: self.meters.iter().map(Meter::report).collect(),
         })
     }

@@ -146,6 +146,8 @@ pub struct OperatorError {
     operator: Option<String>,
     /// The input record at fault.
     origin: Option<String>,
+    /// The same, if the cause's text names it already.
+    undecoded_record: Option<String>,
     /// The row at fault, in the last batch that the operator was given.
     row: Option<u32>,
     /// A dead-letter table would have taken that record.
@@ -262,6 +264,19 @@ impl OperatorError {
         self.origin = self.origin.or(origin);
         self
     }
+
+    /// The source has rejected the record with this origin.
+    #[must_use]
+    pub(crate) fn of_undecoded_record(mut self, origin: String) -> Self {
+        self.undecoded_record = Some(origin);
+        self
+    }
+
+    /// The origin of the input record at fault, if it is known.
+    #[must_use]
+    pub fn failed_record(&self) -> Option<&str> {
+        self.origin.as_deref().or(self.undecoded_record.as_deref())
+    }
 }
 
 impl fmt::Display for OperatorError {
@@ -297,6 +312,7 @@ impl From<OperatorFailure> for OperatorError {
             cause: Arc::new(cause),
             operator: None,
             origin: None,
+            undecoded_record: None,
             row: None,
             is_skippable: false,
         }

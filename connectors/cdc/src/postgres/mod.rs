@@ -4,6 +4,7 @@ pub(super) mod captured;
 mod catalog;
 mod count;
 mod history;
+pub(super) mod leftover;
 mod pgoutput;
 mod publication;
 mod relation;

@@ -10,6 +10,7 @@ use crate::core::table::CdcTable;
 use crate::options::PublicationMode;
 use crate::position::ServerFeed;
 use crate::sql::with_advice;
+use holdfast_dataflow::warnings::REFUSED_WRITES;
 use holdfast_sql_client::SqlDialect;
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::{Duration, Instant};
@@ -412,10 +413,18 @@ impl PostgresSource {
         let captured = &feed.position.catalog.captured;
         let oids = oid_array(captured.iter().map(|(_, table)| table.oid.as_str()));
         if let Some(settings) = self.publication_settings().await? {
-            for cause in self.refused_writes(&format!("oid = {oids}"), settings).await? {
-                let what = "published tables whose UPDATE and DELETE PostgreSQL refuses";
-                self.warn_once(feed.subscription, what, cause);
+            let mut tables = format!("oid = {oids}");
+            if self.access.publication_mode == PublicationMode::AllTables {
+                tables = format!(
+                    "{tables} OR ({ALL_TABLES} AND (SELECT puballtables FROM pg_publication WHERE pubname = {}))",
+                    literal(&self.access.publication)
+                );
             }
+            let causes = self.refused_writes(&tables, settings).await?;
+            let example = || format!("table '{}': {}", feed.table.name, causes.join("; "));
+            feed.subscription
+                .warnings
+                .set(REFUSED_WRITES, causes.len() as u64, example);
         }
         let sql = format!(
             "SELECT c.oid, md5(concat(relreplident, \

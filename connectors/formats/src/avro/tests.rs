@@ -259,8 +259,13 @@ fn a_missing_schema_is_asked_for_again() {
         while !decoder.ready(Some(message)).unwrap() {
             wait();
         }
-        let Err(error) = decoder.decode(Some(message)) else { break };
-        assert!(error.to_string().contains("not found in the schema registry"), "{error}");
+        let Err(error) = decoder.decode(Some(message)) else {
+            break;
+        };
+        assert!(
+            error.to_string().contains("not found in the schema registry"),
+            "{error}"
+        );
         failures += 1;
         assert!(
             began.elapsed() < Duration::from_secs(60),
@@ -290,10 +295,7 @@ fn a_schema_that_one_replica_lacks_is_fetched_from_the_next() {
 #[test]
 fn a_schema_is_fetched_once_through_an_outage() {
     let schema = json!({"schema": record(&[("v", json!("int"))])});
-    let (url, requests) = scripted(vec![
-        (503, json!({})),
-        (200, schema),
-    ]);
+    let (url, requests) = scripted(vec![(503, json!({})), (200, schema)]);
     let options = [
         ("schema-registry.url", &*format!("{url}/api/")),
         ("properties.bearer.auth.token", "t0"),

@@ -11,6 +11,7 @@ use futures::stream::{FuturesUnordered, StreamExt};
 use holdfast_dataflow::connector::Changelog;
 use holdfast_kafka_client::{At, Error, FetchPosition, FetchedPartition, ResponseError};
 use std::collections::{BTreeMap, BTreeSet};
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 use tokio::time::{Instant, sleep, sleep_until};
 
@@ -94,7 +95,7 @@ impl KafkaFetcher {
             starts.extend(Box::pin(self.validate(leader, unvalidated)).await?);
             starts.sort_by(|a, b| a.topic.cmp(&b.topic));
         }
-        Box::pin(self.check_last_records(leader, &starts)).await?;
+        Box::pin(self.check_last_records(leader, &mut starts)).await?;
         let (fetch_results, throttle) = self.fetch_partitions(leader, starts).await?;
         let heard: BTreeSet<usize> = fetch_results
             .iter()
@@ -155,6 +156,9 @@ impl KafkaFetcher {
             return Ok((fetch_results, Duration::ZERO));
         };
         for fetched in answer.partitions {
+            if self.may_be_of_other_log(&fetched) {
+                continue;
+            }
             fetch_results.extend(self.tolerate(self.fetch_result(fetched).await)?);
         }
         Ok((fetch_results, answer.throttle))
@@ -192,10 +196,8 @@ impl KafkaFetcher {
                 );
                 start.offset = end;
                 self.update(&topic_partition, |partition_state| {
-                    partition_state.position.next = end;
+                    partition_state.reset_to(end, Some(epoch));
                     partition_state.position.stop = stop;
-                    partition_state.unchecked = None;
-                    partition_state.position.assume_epoch(Some(epoch));
                 })?;
             }
             self.update(&topic_partition, |partition_state| {
@@ -245,11 +247,10 @@ impl KafkaFetcher {
             }
         }
         self.update(&topic_partition, |partition_state| {
-            let position = &mut partition_state.position;
             if let Some(offset) = reset {
-                position.next = offset;
-                position.assume_epoch(None);
+                partition_state.reset_to(offset, None);
             }
+            let position = &mut partition_state.position;
             let mut from = *position;
             position.next = fetched
                 .records
@@ -278,6 +279,7 @@ impl KafkaFetcher {
                 records: fetched.records,
                 from,
                 to: *position,
+                is_reset: std::mem::take(&mut partition_state.is_reset),
                 is_idle: reset.is_none() && from.next >= fetched.high_watermark,
                 high_watermark: fetched.high_watermark,
                 is_only_partition: self.table_partitions.get() == 1,
@@ -294,38 +296,41 @@ impl KafkaFetcher {
         Ok(offsets.into_values().next().unwrap_or(0))
     }
 
-    /// Where a partition resumes after the leader has reported its position as out of range, even if the log has grown
-    /// past the position since. Records are skipped only if the table says so.
-    async fn reset(&self, topic_partition: &TopicPartition) -> Result<i64, Error> {
+    /// Where a partition resumes whose position is not in the log, even if the log has grown past the position since. Records
+    /// are skipped only if the table says so, or if the job has failed on the only one.
+    pub(super) async fn reset(&self, topic_partition: &TopicPartition) -> Result<i64, Error> {
         let oldest = self.offset(topic_partition, At::Earliest).await?;
-        let (next, wants_oldest) = self.update(topic_partition, |partition_state| {
-            (partition_state.position.next, partition_state.wants_oldest)
+        let (position, wants_oldest) = self.update(topic_partition, |partition_state| {
+            (partition_state.position, partition_state.wants_oldest)
         })?;
+        let next = position.next;
         if wants_oldest {
             return Ok(oldest);
         }
+        if position.is_at_failed_record() && oldest == next + 1 {
+            self.context.bad_records.fetch_add(1, Ordering::Relaxed);
+            self.warn(
+                "records that had blocked the job, and were skipped after their deletion",
+                topic_partition.origin(next),
+            );
+            return Ok(oldest);
+        }
+        // A blocked job compares the text, so it stays the same while a truncated log grows.
         let found = match next < oldest {
             true => format!(
                 "{topic_partition} no longer has offset {next}: retention has deleted records that were not read"
             ),
-            false => {
-                format!(
-                    "{topic_partition} ends before offset {next}: the topic was recreated or its log truncated"
-                )
-            }
+            false => format!(
+                "{topic_partition} ends before offset {next}, or has other records there than the job has read: its log was \
+                 truncated, restored or recreated"
+            ),
         };
         let to = match self.reading.reset {
             Some(At::Earliest) => oldest,
             Some(at) => self.offset(topic_partition, at).await?,
             None => {
-                let retry = match next < oldest {
-                    true => "",
-                    false => {
-                        ", and a restart skips the records before that offset once the log has reached it"
-                    }
-                };
                 return Err(Error::DataLoss(format!(
-                    "{found}{retry}; to continue with the job's state, set 'properties.auto.offset.reset' = 'earliest' \
+                    "{found}; to continue with the job's state, set 'properties.auto.offset.reset' = 'earliest' \
                      with `holdfast update`"
                 )));
             }

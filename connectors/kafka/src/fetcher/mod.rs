@@ -30,6 +30,8 @@ pub(super) struct PartitionFetch {
     /// The position that was asked for, and the one that is asked for next.
     pub(super) from: PartitionPosition,
     pub(super) to: PartitionPosition,
+    /// Whether `from` does not follow the records that were fetched before.
+    pub(super) is_reset: bool,
     /// Whether the partition had nothing to read, and no open transaction either.
     pub(super) is_idle: bool,
     /// The offset behind the partition's newest record.

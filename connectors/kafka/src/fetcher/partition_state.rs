@@ -24,6 +24,8 @@ pub(super) struct PartitionState {
     pub(super) catching_up: CatchingUp,
     /// The last record before a restored position, until it has been compared with the log's.
     pub(super) unchecked: Option<RecordMark>,
+    /// The position has jumped, and the reader has yet to be told.
+    pub(super) is_reset: bool,
     /// Metadata have lacked it since it was last found.
     was_missing: bool,
     /// What all metadata have said since when. Nothing is fetched meanwhile.
@@ -84,6 +86,7 @@ impl PartitionState {
             last_fetch: LastFetch::Served,
             catching_up: CatchingUp::default(),
             unchecked: None,
+            is_reset: false,
             was_missing: false,
             mismatch: None,
         }
@@ -93,6 +96,15 @@ impl PartitionState {
     pub(super) fn mark_restored(&mut self) {
         self.catching_up.has_earlier_rows = self.position.next > 0;
         self.unchecked = self.position.emitted.last;
+    }
+
+    /// Continues at an offset that does not follow the records which were read.
+    pub(super) fn reset_to(&mut self, offset: i64, epoch: Option<i32>) {
+        self.position.next = offset;
+        self.position.assume_epoch(epoch);
+        self.position.emitted.failed = None;
+        self.unchecked = None;
+        self.is_reset = true;
     }
 
     /// Whether it has more to read.
@@ -150,7 +162,7 @@ impl PartitionState {
             });
             self.position = self.position.at_start();
             self.catching_up = CatchingUp::default();
-            self.unchecked = None;
+            self.reset_to(0, None);
             self.wants_oldest = true;
             self.validated_in = None;
         }

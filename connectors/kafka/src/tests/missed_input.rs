@@ -2,8 +2,9 @@
 
 use super::harness::{KafkaHarness, until};
 use super::mock::Mock;
-use super::reading::read;
+use super::reading::{failure, read};
 use super::upsert;
+use holdfast_common::CheckpointId;
 use holdfast_dataflow::connector::{SourcePoll, SourceReader};
 use std::ops::Range;
 use std::sync::atomic::Ordering;
@@ -92,29 +93,69 @@ fn deletes_that_compaction_may_have_removed_are_reported() {
 }
 
 #[test]
-fn a_log_that_was_refilled_without_a_new_epoch_or_id_is_reported() {
-    for (refill, is_reported) in [(2..6, false), (12..16, true)] {
+fn a_log_that_was_truncated_without_a_new_epoch_stays_out_of_range() {
+    let (harness, mock) = KafkaHarness::mocked(1);
+    mock.state().append(0, 0..5);
+    let table = harness.table(EARLIEST);
+    let resetting = harness.table(&format!("{EARLIEST}|properties.auto.offset.reset=earliest"));
+    let mut reader = harness.reader(&table);
+    read(&mut reader, 5);
+    let checkpoint = reader.snapshot().unwrap();
+    drop(reader);
+    // An attempt that has read nothing passes the last record on.
+    let checkpoint = harness.restored_reader(&table, checkpoint).snapshot().unwrap();
+    let restored = |table| harness.restored_reader(table, checkpoint.clone());
+    mock.state().append(0, [5]);
+    assert_eq!(read(&mut restored(&table), 1), [5]);
+
+    mock.state().logs[0].records.truncate(2);
+    let error = failure(&mut restored(&table));
+    assert!(error.contains("ends before offset 5"), "{error}");
+    mock.state().append(0, 12..16);
+    assert_eq!(failure(&mut restored(&table)), error);
+    assert_eq!(harness.warnings(), "");
+
+    let mut reader = restored(&resetting);
+    assert_eq!(read(&mut reader, 6), [0, 1, 12, 13, 14, 15]);
+    assert!(harness.warnings().contains("reading resumed at offset 0"));
+    let checkpoint = reader.snapshot().unwrap();
+    mock.state().append(0, [16]);
+    assert_eq!(read(&mut harness.restored_reader(&table, checkpoint), 1), [16]);
+}
+
+#[test]
+fn only_the_record_on_which_the_job_has_failed_may_be_deleted() {
+    // Whether an earlier attempt has failed on offset 2, the first offset that stays, and whether the job continues.
+    for (has_failed, start, continues) in [(true, 3, true), (true, 4, false), (false, 3, false)] {
         let (harness, mock) = KafkaHarness::mocked(1);
-        mock.state().append(0, 0..5);
+        mock.state().append(0, 0..2);
+        mock.state().append_value(0, "no JSON");
+        mock.state().append(0, 3..5);
         let table = harness.table(EARLIEST);
+        let origin = format!(
+            "topic 't{}', partition {}, offset 2",
+            harness.job,
+            u8::from(!has_failed)
+        );
+        harness.rejections.set_earlier_failures(vec![origin]);
         let mut reader = harness.reader(&table);
-        read(&mut reader, 5);
+        assert_eq!(read(&mut reader, 2), [0, 1]);
+        assert_eq!(harness.rejections.awaits_checkpoint(), has_failed);
+        reader.notify_checkpoint_complete(CheckpointId(1));
+        assert_eq!(reader.poll(100).is_ok(), has_failed);
         let checkpoint = reader.snapshot().unwrap();
-        drop(reader);
-        let mut state = mock.state();
-        state.logs[0].records.truncate(2);
-        state.append(0, refill.clone());
-        drop(state);
-        // An attempt that has read nothing passes the last record on.
-        let checkpoint = harness.restored_reader(&table, checkpoint).snapshot().unwrap();
-        assert_eq!(
-            read(&mut harness.restored_reader(&table, checkpoint), 1),
-            [refill.end - 1]
-        );
-        assert_eq!(
-            harness.warnings().contains("another record at offset 4"),
-            is_reported
-        );
+        reader.notify_checkpoint_complete(CheckpointId(2));
+        assert!(!harness.rejections.awaits_checkpoint());
+        assert!(failure(&mut reader).contains("offset 2"));
+
+        mock.state().logs[0].start = start;
+        let mut reader = harness.restored_reader(&table, checkpoint);
+        if continues {
+            assert_eq!(read(&mut reader, 2), [3, 4]);
+            assert!(harness.warnings().contains("skipped after their deletion: 1"));
+        } else {
+            assert!(failure(&mut reader).contains("no longer has offset 2"));
+        }
     }
 }
 

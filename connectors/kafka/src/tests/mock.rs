@@ -53,6 +53,8 @@ pub(super) struct Stored {
 #[derive(Clone, Default)]
 pub(super) struct Log {
     pub(super) records: Vec<Stored>,
+    /// The records before this offset are deleted.
+    pub(super) start: i64,
     /// The writer's epoch and its next sequence number.
     pub(super) producer: Option<(i16, i32)>,
 }
@@ -271,7 +273,9 @@ impl State {
                 .with_partition_index(asked.partition_index)
                 .with_error_code(code(is_fenced.then_some(ResponseError::UnknownLeaderEpoch)))
                 .with_offset(if asked.timestamp == -2 {
-                    0
+                    self.logs
+                        .get(asked.partition_index as usize)
+                        .map_or(0, |log| log.start)
                 } else {
                     stale_end.unwrap_or(end as i64)
                 })
@@ -322,7 +326,7 @@ impl State {
                     Some(_) if asked.current_leader_epoch != self.epoch => {
                         Some(ResponseError::FencedLeaderEpoch)
                     }
-                    Some(log) if asked.fetch_offset > log.records.len() as i64 => {
+                    Some(log) if !(log.start..=log.records.len() as i64).contains(&asked.fetch_offset) => {
                         Some(ResponseError::OffsetOutOfRange)
                     }
                     Some(_) => scripted,

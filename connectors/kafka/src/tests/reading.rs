@@ -31,7 +31,7 @@ pub(super) fn read(reader: &mut Box<dyn SourceReader>, count: usize) -> Vec<i64>
     ids
 }
 
-fn failure(reader: &mut Box<dyn SourceReader>) -> String {
+pub(super) fn failure(reader: &mut Box<dyn SourceReader>) -> String {
     let mut error = None;
     until("an error", || {
         error = reader.poll(100).err();

@@ -54,6 +54,7 @@ pub fn ended_summary(
         canceled_tasks: count("canceled"),
         failed_tasks: count("failed"),
         is_query: listed.query,
+        has_server_leftovers: graph.is_some_and(|graph| graph.tables_with_leftovers().next().is_some()),
     }
 }
 

@@ -16,6 +16,7 @@ pub mod progress;
 pub mod sinks;
 pub mod stalls;
 pub mod standbys;
+mod tables;
 pub mod tasks;
 pub mod timeline;
 pub mod warnings;

@@ -94,6 +94,7 @@ pub fn problems(
             .into_iter()
             .chain(histories.map(|long| warning(sinks::HISTORY_GROWS, long.message, long.advice)))
             .chain(files.map(|many| warning(sinks::MANY_FILES, many.message, many.advice)))
+            .chain(super::tables::problems(cluster_snapshot, job))
             .chain(damaged_object(cluster_snapshot, job))
             .chain(deletion_backlog(job));
         found.extend(of_job.map(|problem| ProblemInfo {

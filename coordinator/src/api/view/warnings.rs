@@ -47,10 +47,8 @@ pub fn warnings(
 
 /// What the sources of a job that has ended, or is ending, leave on their servers.
 fn leftovers(status: JobStatus, graph: &JobGraph) -> Option<RowWarning> {
-    let nodes = graph.vertices.iter().flat_map(|vertex| &vertex.chain);
-    let left: BTreeSet<&str> = nodes
-        .filter_map(|node| node.table()?.leftover.as_deref())
-        .collect();
+    let tables = graph.tables_with_leftovers();
+    let left: BTreeSet<&str> = tables.filter_map(|table| table.leftover.as_deref()).collect();
     let is_over = status.is_terminal() || status == JobStatus::Cancelling;
     (is_over && !left.is_empty()).then(|| RowWarning {
         message: LEFTOVERS.to_owned(),

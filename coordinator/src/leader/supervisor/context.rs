@@ -3,6 +3,7 @@
 use super::audit::AuditFindings;
 use super::cleanup::DeletedCheckpoints;
 use super::commits::CommitState;
+use super::dry_runs::FailedRecords;
 use super::failures::{DetectedFailure, PendingFailures};
 use super::local_recovery::CopyHolders;
 use super::operations::OperationQueue;
@@ -48,6 +49,7 @@ pub struct SharedJobState {
 
     // One module writes each of these, and the other parts read them.
     pub(super) tasks: TaskHealth,
+    pub(super) failed_records: FailedRecords,
     pub(super) record: StoredJobRecord,
     pub(super) commit: CommitState,
     pub(super) deleted: DeletedCheckpoints,
@@ -71,6 +73,7 @@ impl SharedJobState {
             stale_tasks: StaleTasks::default(),
             operations: OperationQueue::new(job),
             tasks: TaskHealth::default(),
+            failed_records: FailedRecords::default(),
             record: StoredJobRecord::new(job),
             commit: CommitState::default(),
             deleted: DeletedCheckpoints::default(),

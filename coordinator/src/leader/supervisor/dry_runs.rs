@@ -9,10 +9,12 @@ use super::failures::DetectedFailure;
 use super::phase::JobPhase;
 use super::relocation::leave_stopped;
 use super::{Ctx, Flow, JobEvent, JobPart, PartWatch, assignment, workers_of};
+use crate::leader::input::FromWorker;
 use holdfast_common::backoff::Backoff;
-use holdfast_common::features::STANDSTILL;
+use holdfast_common::features::{CONNECTOR_IDENTITY, STANDSTILL};
 use holdfast_machine::command::FailureCause;
 use holdfast_machine::state::Attempt;
+use std::collections::VecDeque;
 
 /// The least pause between dry runs: this is how soon a job notices that the cause is gone.
 const PAUSE_MIN_MS: u64 = 5_000;
@@ -21,6 +23,31 @@ const PAUSE_MAX_MS: u64 = 600_000;
 const PAUSE_FACTOR: u64 = 5;
 /// A dry run has got past the error after twice the time that the error took to appear, and this much more.
 const MARGIN_MS: u64 = 2_000;
+/// Several subtasks of an attempt may each fail on a record.
+const FAILED_RECORDS_MAX: usize = 64;
+
+/// The origins of the input records that have caused the newest permanent errors. The next attempt takes a checkpoint just
+/// before such a record, so the log need not remember them.
+#[derive(Debug, Default)]
+pub(super) struct FailedRecords(VecDeque<String>);
+
+impl FailedRecords {
+    fn add(&mut self, origin: &str) {
+        self.0.retain(|known| known != origin);
+        self.0.push_front(origin.to_owned());
+        self.0.truncate(FAILED_RECORDS_MAX);
+    }
+}
+
+/// Those that an attempt is told. A dry run takes no checkpoint, and one of a new script would confirm that script.
+pub(super) fn failed_records(ctx: &Ctx<'_>, attempt: &Attempt) -> Vec<String> {
+    let may_checkpoint = retries_rejected_rows(ctx, attempt)
+        && ctx.job.standstill.is_none()
+        && ctx.shared.settings.tracker.interval_ms > 0
+        && ctx.state.feature_level_of(attempt.id) >= CONNECTOR_IDENTITY;
+    let origins = ctx.shared.failed_records.0.iter();
+    origins.filter(|_| may_checkpoint).cloned().collect()
+}
 
 /// Keeps a blocked job from checkpoints and moves, and ends a dry run that has got past the error or to the end of the input.
 #[derive(Debug, Default)]
@@ -60,6 +87,14 @@ impl JobPart for DryRuns {
         match event {
             JobEvent::Entered(JobPhase::Running) => self.running_since_ms = Some(ctx.now.mono_ms),
             JobEvent::CheckpointCompleted => self.passed = 0,
+            JobEvent::Message(
+                _,
+                FromWorker::TaskState {
+                    permanent: true,
+                    failed_record,
+                    ..
+                },
+            ) if !failed_record.is_empty() => ctx.shared.failed_records.add(failed_record),
             JobEvent::AttemptFails { is_permanent } => {
                 let since_ms = self.running_since_ms.take();
                 if *is_permanent {

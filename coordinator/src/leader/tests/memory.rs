@@ -46,6 +46,7 @@ fn stop_for_memory(harness: &mut LeaderHarness, needed_bytes: u64) {
         status: TaskStatus::Failed,
         error: "whatever failed first".to_owned(),
         permanent: false,
+        failed_record: String::new(),
     });
     harness.until(100, "the failure", |w| !w.job().exceptions.is_empty());
 }

@@ -10,7 +10,7 @@ use holdfast_dataflow::connector::{
     ConnectorError, RowKind, SourceContext, SourceLag, SourcePoll, SourceReader, SplitState, Wake,
 };
 use holdfast_dataflow::graph::TableSpec;
-use holdfast_dataflow::resnapshot::{ResnapshotEffect, SnapshotMarker, SnapshotSupport};
+use holdfast_dataflow::resnapshot::{ResnapshotEffect, SnapshotMarker};
 use holdfast_dataflow::warnings::Warnings;
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -32,8 +32,6 @@ pub fn table(server: &Server, name: &str, columns: &[(&str, DataType)], more: &[
         connector: server.either("postgres-cdc", "mysql-cdc").to_owned(),
         options: super::options(server, name).into_iter().chain(more).collect(),
         schema: Arc::new(Schema::new(fields.collect::<Vec<_>>())),
-        // The planner sets it. Without it, the registry takes a `TRUNCATE` for the event of a change format.
-        snapshots: SnapshotSupport::Initial,
         ..TableSpec::default()
     }
 }

@@ -34,8 +34,9 @@ impl ReportedWarnings {
                 for (index, mut warning) in std::mem::take(&mut task.warnings).into_iter().enumerate() {
                     match counts.get(index) {
                         Some(reported) if *reported == warning.count => continue,
+                        // A warning that comes back has a new example.
+                        None | Some(0) => {}
                         Some(_) => warning.example.clear(),
-                        None => {}
                     }
                     let size = warning.encoded_len();
                     if size > room {

@@ -9,7 +9,7 @@ use super::running::{is_active, record_running, send_start};
 use crate::leader::input::FromWorker;
 use crate::leader::supervisor::commits::recovery_target;
 use crate::leader::supervisor::directories::DirectoryReports;
-use crate::leader::supervisor::dry_runs::retries_rejected_rows;
+use crate::leader::supervisor::dry_runs::{failed_records, retries_rejected_rows};
 use crate::leader::supervisor::failures::DetectedFailure;
 use crate::leader::supervisor::{Ctx, Flow, JobEvent, JobPart, PartWatch};
 use crate::leader::supervisor::{millis, restore_of, stale_tasks, worker_name, workers_of};
@@ -243,6 +243,7 @@ fn send_deploy(ctx: &mut Ctx<'_>, attempt: &Attempt, worker: Incarnation) {
         dry_run: job.standstill.is_some(),
         output_directories: job.output_directories.clone(),
         retry_rejected_rows: retries_rejected_rows(ctx, attempt),
+        failed_records: failed_records(ctx, attempt),
     });
     ctx.send(worker, body);
 }

@@ -344,6 +344,7 @@ impl LeaderHarness {
                 if let Some(task) = worker.attempts[&(job, attempt)].tasks.first().copied() {
                     worker.outbox.push_back(FromWorker::TaskState {
                         permanent: false,
+                        failed_record: String::new(),
                         job,
                         attempt,
                         task,

@@ -215,6 +215,7 @@ impl LeaderHarness {
                     if let Some((fault, task)) = worker.health.tasks_fail.zip(a.tasks.first()) {
                         worker.outbox.push_back(FromWorker::TaskState {
                             permanent: fault == TaskFault::Permanent,
+                            failed_record: String::new(),
                             job: JOB,
                             attempt: AttemptId(m.attempt),
                             task: *task,
@@ -241,6 +242,7 @@ impl LeaderHarness {
                 if let Some(task) = a.tasks.first().filter(|_| worker.health.is_disk_full) {
                     return worker.outbox.push_back(FromWorker::TaskState {
                         permanent: false,
+                        failed_record: String::new(),
                         job: JOB,
                         attempt,
                         task: *task,
@@ -442,6 +444,7 @@ impl FakeWorker {
                 for task in &a.tasks {
                     self.outbox.push_back(FromWorker::TaskState {
                         permanent: false,
+                        failed_record: String::new(),
                         job: *job,
                         attempt: *attempt,
                         task: *task,
