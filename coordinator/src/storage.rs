@@ -50,15 +50,18 @@ impl LateStorage {
         self.url.is_some()
     }
 
-    /// Tests whether this coordinator can write.
+    /// Tests whether this coordinator can write and list. A new leader writes nothing before it has listed its jobs' objects.
     pub(crate) async fn probe(&self, cluster: ClusterId, node: NodeId) -> Result<(), StorageError> {
         let (path, body) = (
             layout::coordinator_probe(cluster, node),
             Bytes::from_static(PROBE_TEXT.as_bytes()),
         );
-        match self.open().await?.put_new(&path, body).await {
-            // The store has answered, whatever has changed the object.
-            Ok(_) | Err(StorageError::Conflict(_)) => Ok(()),
+        let store = self.open().await?;
+        match store.put_new(&path, body).await {
+            // The store has answered, whatever has changed the object. There are only a few backups.
+            Ok(_) | Err(StorageError::Conflict(_)) => {
+                store.list(&layout::backups_prefix(cluster)).await.map(drop)
+            }
             Err(error) => Err(error),
         }
     }

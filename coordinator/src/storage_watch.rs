@@ -162,7 +162,7 @@ pub(crate) async fn watch_storage(storage: &LateStorage, raft: &RaftHandle) -> I
         if let Err(error) = &result
             && !is_failure_logged
         {
-            tracing::warn!(%error, "failed to write a probe to snapshot storage");
+            tracing::warn!(%error, "the probe of snapshot storage has failed");
         }
         is_failure_logged = result.is_err();
     }

@@ -110,8 +110,10 @@ pub fn problems(
 fn paused(cluster_snapshot: ClusterSnapshot<'_>, worker: &str) -> Option<ProblemInfo> {
     let returned_ms = cluster_snapshot.live.workers.get(worker)?.returned_ms?;
     (cluster_snapshot.now_ms.abs_diff(returned_ms) < RETURNED_MS).then(|| {
-        let message = format!("worker {worker} was silent for longer than its timeout and has returned; the jobs on it were restarted");
-        let advice = "look for pauses of its machine or its network; raise heartbeat.timeout if they are usual";
+        let message =
+            format!("worker {worker} has returned after its timeout; any jobs on it were restarted");
+        let advice =
+            "look for pauses of its machine or its network; raise heartbeat.timeout if they are usual";
         warning("worker-paused", message, advice)
     })
 }
