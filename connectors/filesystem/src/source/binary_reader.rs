@@ -140,7 +140,10 @@ impl BinaryReader {
             origins: None,
             changed: None,
         };
-        let files = reader.table.files_if_there(reader.is_one_file)?;
+        let files = match reader.table.is_read(&restored) {
+            true => FileListing::new(),
+            false => reader.table.files_if_there(reader.is_one_file)?,
+        };
         if restored.is_empty() && reader.table.monitor.is_none() {
             reader.assign_files(&files);
         }
@@ -364,6 +367,10 @@ impl BinaryReader {
                     self.origins = Some(Arc::new(move |row| row_origin(&path, first_row + row as u64)));
                     let rows = self.table.origins.complete(rows, &split.path, &split.position)?;
                     split.position.offset += rows.num_rows() as u64;
+                    // No checkpoint has the file's last rows without its end, so a restart does not need the file.
+                    if self.table.monitor.is_none() && reading(&split.path, || Ok(file.rows.has_ended()))? {
+                        self.finish(number);
+                    }
                     return Ok(Some(rows));
                 }
                 Some(RowChunk::Unreadable { reason, bytes }) => {

@@ -18,8 +18,25 @@ pub(super) fn first_line(
     format: &dyn TextCodec,
     decoder: &dyn TextDecoder,
 ) -> Result<Option<u64>, ConnectorError> {
+    Ok(first_line_hashes(path, format, decoder)?.complete)
+}
+
+/// The hashes of the line of a file's first row.
+#[derive(Debug, Clone, Copy, Default)]
+pub(super) struct FirstLineHashes {
+    /// See [`first_line`].
+    pub complete: Option<u64>,
+    /// Also of a line without its line end, so that a late line feed does not move the file to another subtask.
+    pub for_assignment: Option<u64>,
+}
+
+pub(super) fn first_line_hashes(
+    path: &SourcePath,
+    format: &dyn TextCodec,
+    decoder: &dyn TextDecoder,
+) -> Result<FirstLineHashes, ConnectorError> {
     let Some((mut head, is_all)) = beginning_of(path)? else {
-        return Ok(None);
+        return Ok(FirstLineHashes::default());
     };
     let line_ends = line_ends_of(path, format, true)?;
     line_ends.swap(&mut head);
@@ -35,7 +52,13 @@ pub(super) fn first_line(
     let line = memchr(b'\n', rows).map(|length| &rows[..length + return_length]);
     let line = line.or((!is_all).then_some(text));
     // 0 means none.
-    Ok(line.map(|line| xxhash_rust::xxh3::xxh3_64(&line_ends.swapped(line)).max(1)))
+    let hash = |line: &[u8]| xxhash_rust::xxh3::xxh3_64(&line_ends.swapped(line)).max(1);
+    // The text of a header that is not complete yet may be a row too.
+    let unfinished = if before == text.len() && !text.contains(&b'\n') { text } else { rows };
+    Ok(FirstLineHashes {
+        complete: line.map(hash),
+        for_assignment: line.or((!unfinished.is_empty()).then_some(unfinished)).map(hash),
+    })
 }
 
 /// How a file holds what was read of another.

@@ -10,7 +10,7 @@
 
 use super::bad_input::{report_read_again, report_removed};
 use super::file::{FileStat, SourcePath};
-use super::fingerprint::{ContentMatch, content_match, first_line, is_copy_of};
+use super::fingerprint::{ContentMatch, FirstLineHashes, content_match, first_line, first_line_hashes, is_copy_of};
 use super::objects::Prefetch;
 use super::position::{FileIdentity, FilePosition};
 use super::segments::{file_of, stem_of};
@@ -73,7 +73,7 @@ impl TextFileReader {
             };
             let mut line = position.first_line();
             if line.is_none() && self.assigns_by_first_line() {
-                line = first_line(&path, &*self.format, &*self.decoder)?;
+                line = self.first_line_of(&path)?.for_assignment;
             }
             if self.reads(name, line) {
                 self.push(state.split_id, path, position, state.finished);
@@ -284,17 +284,22 @@ impl TextFileReader {
         if !split.finished || !(has_grown || is_resumed) || self.is_starting {
             return Ok(());
         }
-        let read_size = position.size;
-        if position.mid_line && !is_resumed && !split.skip_late_line_end()? {
-            return Err(ConnectorError::data(format!(
-                "file '{}' was changed after it had been read to its end ({} bytes, now {}): its last line had no line end and \
-                 was taken as a record; append whole lines",
-                split.path.display(),
-                read_size,
-                found.stat.size
-            )));
-        }
+        let is_mid_line = position.mid_line && !is_resumed;
         if !self.claim(index)? {
+            let what = "files whose only line was read before its line end arrived, and which another subtask reads again";
+            let example = || format!("{}: its first row may count twice; append whole lines", found.path.display());
+            self.context.warnings.report(what, u64::from(is_mid_line), example);
+            return Ok(());
+        }
+        let split = &mut self.splits[index];
+        if is_mid_line && split.skip_rest_of_line(&*self.format)? {
+            let what = "lines that were read before they were complete, and whose rest is skipped";
+            self.context.warnings.report(what, 1, || {
+                let line = split.location(split.position.line.saturating_sub(1));
+                format!("{line}: its row is truncated, because the writer paused within the line; append whole lines")
+            });
+        }
+        if is_mid_line && split.position.mid_line {
             return Ok(());
         }
         // In the place of the old one, or every pause of a growing file would leave a split behind for ever.
@@ -354,8 +359,8 @@ impl TextFileReader {
     ) -> Result<(), ConnectorError> {
         let split = &mut self.splits[index];
         split.is_copy = is_copy(found, originals)?;
-        if split.finished && split.position.size != found.stat.size && !self.is_starting {
-            // It was empty.
+        if split.has_more(found.stat) && !self.is_starting {
+            // It was empty, or had only a part of a line.
             split.continue_after_append(self.listed);
             self.listed += 1;
         }
@@ -427,15 +432,15 @@ impl TextFileReader {
                 .prefetch(unknown.map(|(_, found)| (&found.path, Prefetch::BEGINNING)));
         }
         for (name, found) in free.into_iter().filter(|(_, found)| found.is_wanted) {
-            let mut line = None;
+            let mut line = FirstLineHashes::default();
             let is_known = known.get(&name) == Some(&found.stat);
             if !is_known && self.assigns_by_first_line() {
-                line = first_line(&found.path, &*self.format, &*self.decoder)?;
+                line = self.first_line_of(&found.path)?;
             }
-            if is_known || !self.reads(&name, line) {
+            if is_known || !self.reads(&name, line.for_assignment) {
                 self.others.insert(name, found.stat);
             } else {
-                new.push((name, found, line));
+                new.push((name, found, line.complete));
             }
         }
         if new.is_empty() {
@@ -489,6 +494,15 @@ impl TextFileReader {
             && !self.table.root.is_immutable()
     }
 
+    fn first_line_of(&self, path: &SourcePath) -> Result<FirstLineHashes, ConnectorError> {
+        let mut line = first_line_hashes(path, &*self.format, &*self.decoder)?;
+        // All subtasks must agree, and earlier builds assign a file with an unfinished first line by its name.
+        if self.context.feature_level < INCREMENTAL_SPLITS {
+            line.for_assignment = line.complete;
+        }
+        Ok(line)
+    }
+
     /// Whether this subtask reads a file. A file without a row is assigned by its name until it has one.
     fn reads(&self, name: &str, first_line: Option<u64>) -> bool {
         let all = self.context.parallelism;
@@ -508,12 +522,12 @@ impl TextFileReader {
         if split.position.first_line().is_some() {
             return Ok(true);
         }
-        let line = first_line(&split.path, &*self.format, &*self.decoder)?;
-        let is_mine = self.reads(split.name(), line);
+        let line = self.first_line_of(&split.path)?;
+        let is_mine = self.reads(split.name(), line.for_assignment);
         if !is_mine {
             self.drop_split(index);
         } else if let Some(identity) = &mut self.splits[index].position.identity {
-            identity.first_line = line.unwrap_or(0);
+            identity.first_line = line.complete.unwrap_or(0);
         }
         Ok(is_mine)
     }

@@ -42,6 +42,8 @@ pub(super) struct FileSplit {
     pub(super) is_dropped: bool,
     /// Monitored files: what the file looked like when it was last opened, and since when.
     seen: Option<(FileStat, u64)>,
+    /// Monitored files: what the file looked like when the split ended before a bad last line without a line end.
+    with_unfinished_line: Option<FileStat>,
     /// Unchanged for an interval: the file is at its end if that is a line's.
     unchanged: bool,
     /// Nothing will be appended, so the last line needs no line end.
@@ -73,6 +75,7 @@ impl FileSplit {
             is_copy: false,
             is_dropped: false,
             seen: None,
+            with_unfinished_line: None,
             unchanged: complete,
             complete,
             locator: None,
@@ -97,8 +100,18 @@ impl FileSplit {
 
     /// Whether nothing happened to a monitored file since then.
     pub(super) fn looks_like(&self, stat: FileStat) -> bool {
-        let has_grown = self.finished && self.position.size != stat.size;
-        !self.position.is_gone && !has_grown && self.last_seen() == Some(stat)
+        !self.position.is_gone && !self.has_more(stat) && self.last_seen() == Some(stat)
+    }
+
+    /// Whether the split is finished, and its monitored file may have new records.
+    pub(super) fn has_more(&self, stat: FileStat) -> bool {
+        self.finished && self.position.size != stat.size && self.with_unfinished_line != Some(stat)
+    }
+
+    /// What follows the position of this finished split is not read again until the file changes, or the job restarts.
+    pub(super) fn wait_for_change(&mut self) {
+        self.with_unfinished_line = self.seen.map(|(stat, _)| stat);
+        self.found = self.with_unfinished_line;
     }
 
     /// A monitored file is another version with the same text before the position.
@@ -179,24 +192,33 @@ impl FileSplit {
         self.take_next_segments();
     }
 
-    /// Moves past the line end of a last line that was read without one, if the file continues with it. Some writers begin
-    /// each record with the line end of the one before.
-    pub(super) fn skip_late_line_end(&mut self) -> Result<bool, ConnectorError> {
-        // A first line that is complete only now may assign the file to another subtask, which would read it again.
-        let keeps_reader = self.path.is_immutable() || self.position.first_line().is_some();
-        if !keeps_reader || self.line_ends != LineEnds::LineFeed {
-            return Ok(false);
-        }
+    /// Moves past the rest of a last line that was read without its line end, as far as the file has it. The position stays
+    /// `mid_line` until the line end arrives. Returns whether that rest was more than the line end: some writers begin each record
+    /// with the line end of the one before, and others have paused within a record.
+    pub(super) fn skip_rest_of_line(&mut self, format: &dyn TextCodec) -> Result<bool, ConnectorError> {
+        self.line_ends = line_ends_of(&self.path, format, true)?;
         let (mut stream, _) = TextStream::open(&self.path, &self.position)?;
-        stream.fill(|| self.location(self.position.line))?;
-        let bytes = match stream.window() {
-            [b'\n', ..] => 1,
-            [b'\r', b'\n', ..] => 2,
-            _ => return Ok(false),
-        };
-        self.take(&mut stream, Consumed { bytes, lines: 0 });
+        stream.set_line_ends(self.line_ends);
+        let mut has_skipped_text = false;
+        loop {
+            stream.fill(|| self.location(self.position.line))?;
+            let end = memchr::memchr(b'\n', stream.window());
+            let bytes = end.map_or(stream.window().len(), |end| end + 1);
+            let has_text = stream.window()[..bytes].iter().any(|byte| !matches!(byte, b'\r' | b'\n'));
+            if has_text && format.has_delimited_records() {
+                self.position.mid_line = false;
+                break;
+            }
+            has_skipped_text |= has_text;
+            self.take(&mut stream, Consumed { bytes, lines: 0 });
+            self.position.mid_line = end.is_none();
+            if end.is_some() || stream.at_end() {
+                break;
+            }
+        }
         self.position.tail = stream.tail();
-        Ok(true)
+        self.position.size = self.position.offset;
+        Ok(has_skipped_text)
     }
 
     /// Becomes the split of what was appended: a finished one never speaks again.

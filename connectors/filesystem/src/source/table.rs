@@ -286,6 +286,11 @@ impl FileTable {
         Ok(was_one && self.objects_below(objects)?.is_empty())
     }
 
+    /// Whether a bounded table is read to its end, so that even its directory may be gone.
+    pub(super) fn is_read(&self, restored: &[SplitState]) -> bool {
+        self.monitor.is_none() && !restored.is_empty() && restored.iter().all(|state| state.finished)
+    }
+
     /// All files that are there; none if the table's one file is gone. Whether it may be is decided where it is missed.
     pub(super) fn files_if_there(&self, is_one_file: bool) -> Result<FileListing, ConnectorError> {
         let Some(objects) = self.root.objects() else {

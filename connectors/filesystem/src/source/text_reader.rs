@@ -26,7 +26,7 @@ use holdfast_base::snapshot_rows::SnapshotWarning;
 use holdfast_common::features::FILE_TEXT_TAIL;
 use holdfast_common::limits::{SOURCE_FILES_OPEN_MAX, SOURCE_POLL_BYTES_MAX};
 use holdfast_dataflow::connector::{
-    ConnectorError, SnapshotChanges, SourceBatch, SourceContext, SourcePoll, SourceReader, SplitDemand,
+    ConnectorError, ConnectorErrorKind, SnapshotChanges, SourceBatch, SourceContext, SourcePoll, SourceReader, SplitDemand,
     SplitState,
 };
 use holdfast_dataflow::rejection::RowOrigins;
@@ -86,6 +86,8 @@ enum ReadProgress {
     Finished,
     /// The split is at its end for now.
     Idle,
+    /// The split ends before a last line that lacks its line end and is no record yet.
+    UnfinishedLine(String),
     /// No rows are there, and a truncate event's marker is due.
     Truncate,
 }
@@ -127,7 +129,10 @@ impl TextFileReader {
             reader.queue_unfinished();
             return Ok(reader);
         }
-        let files = reader.files()?;
+        let files = match reader.table.is_read(&restored) {
+            true => FileListing::new(),
+            false => reader.files()?,
+        };
         // Of all subtasks: one that had no files must not take any later.
         match restored.is_empty() {
             true => reader.assign_files(&files)?,
@@ -330,11 +335,26 @@ impl TextFileReader {
         // Whose a monitored file is, is asked again when more of it was read.
         let is_claimed = self.table.monitor.is_none() || split.position.first_line().is_some();
         let (mut work, mut rejected) = (0, 0);
+        // The writer may only have paused within the last line. So that line is decoded by itself, and waits if it is bad.
+        let may_continue = self.table.monitor.is_some() && split.path.may_grow() && stream.is_plain();
+        let may_wait = may_continue && !self.context.rejections.has_dead_letter_table();
+        let mut is_at_last_line = false;
         loop {
-            let at_end = split.ends_with(stream);
+            let is_complete = split.ends_with(stream);
+            let at_end = is_complete && (is_at_last_line || !may_wait);
             let preamble = match split.layout {
                 Some(_) => None,
-                None => preamble(&mut *self.decoder, stream, split, at_end, &self.context.warnings)?,
+                None => match preamble(&mut *self.decoder, stream, split, is_complete, &self.context.warnings) {
+                    Err(error)
+                        if may_continue
+                            && is_complete
+                            && error.kind == ConnectorErrorKind::Data
+                            && !stream.window().contains(&b'\n') =>
+                    {
+                        return Ok(ReadProgress::UnfinishedLine(error.message));
+                    }
+                    other => other?,
+                },
             };
             let decoded = match preamble {
                 Some(decoded) => decoded,
@@ -355,6 +375,13 @@ impl TextFileReader {
                             self.has_announced_truncate = !self.has_announced_truncate;
                             return Ok(ReadProgress::Truncate);
                         }
+                        if is_at_last_line {
+                            if bad.record.is_none() || self.decoder.rows() > 0 {
+                                let columns = &self.table.origins;
+                                self.decoder = self.format.decoder(&columns.content, &columns.unread);
+                            }
+                            return Ok(ReadProgress::UnfinishedLine(failure(split, &bad).message));
+                        }
                         work += skip_rejected(&self.context, stream, split, bad)?;
                         rejected += 1;
                         if rejected >= max_rows.max(REJECTED_PER_POLL_MIN) || work >= SOURCE_POLL_BYTES_MAX {
@@ -367,9 +394,26 @@ impl TextFileReader {
             split.take(stream, decoded);
             work += decoded.bytes;
             if self.decoder.rows() >= max_rows || work >= SOURCE_POLL_BYTES_MAX {
-                return Ok(ReadProgress::More);
+                if self.table.monitor.is_some() || !stream.window().is_empty() {
+                    return Ok(ReadProgress::More);
+                }
+                // No checkpoint has the file's last rows without its end, so a restart does not need the file.
+                if !stream.at_end() {
+                    stream.fill(|| split.location(split.position.line))?;
+                }
+                return Ok(match stream.at_end() && stream.window().is_empty() {
+                    true => ReadProgress::Finished,
+                    false => ReadProgress::More,
+                });
             }
             if preamble.is_some() && decoded.bytes > 0 {
+                continue;
+            }
+            if is_complete && !at_end && !stream.window().is_empty() {
+                if self.decoder.rows() > 0 {
+                    return Ok(ReadProgress::More);
+                }
+                is_at_last_line = decoded.bytes == 0;
                 continue;
             }
             if !stream.at_end() {
@@ -564,6 +608,13 @@ impl TextFileReader {
             (ReadProgress::More, _) => {}
             (ReadProgress::Truncate, _) => return Ok(SourcePoll::Marker(SnapshotMarker::Truncate)),
             (ReadProgress::Idle, Some(_)) => self.rest(index),
+            (ReadProgress::UnfinishedLine(reason), _) => {
+                let what = "last lines without a line end that are no record, and wait until their files change";
+                self.context.warnings.report(what, 1, || reason);
+                // Event time does not wait for the line any longer.
+                self.finish(index);
+                self.splits[index].wait_for_change();
+            }
             (ReadProgress::Finished | ReadProgress::Idle, _) => {
                 self.finish(index);
                 // Its next segment gets a position at once: by that a checkpoint notices if the earlier ones have moved.

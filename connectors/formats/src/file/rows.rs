@@ -6,10 +6,11 @@ use crate::error::FileError;
 use arrow::datatypes::SchemaRef;
 use arrow::record_batch::RecordBatch;
 use holdfast_dataflow::dead_letter::row_as_json;
+use std::iter::Peekable;
 
 /// An open file.
 pub struct ConformingReader {
-    chunks: RowChunks,
+    chunks: Peekable<RowChunks>,
     columns: SchemaRef,
     /// Decoded and not yet returned, in the file's types.
     pending: Option<RecordBatch>,
@@ -22,11 +23,16 @@ impl ConformingReader {
     #[must_use]
     pub fn new(chunks: RowChunks, columns: SchemaRef) -> Self {
         Self {
-            chunks,
+            chunks: chunks.peekable(),
             columns,
             pending: None,
             step_rows: usize::MAX,
         }
+    }
+
+    /// Whether all rows are returned. It decodes the next ones to find out.
+    pub fn has_ended(&mut self) -> bool {
+        self.pending.is_none() && self.chunks.peek().is_none()
     }
 
     /// Up to `max_rows` rows, or one that cannot be read. An error is the whole file's.

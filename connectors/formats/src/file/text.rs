@@ -28,6 +28,11 @@ pub trait TextCodec: Send + Sync {
         false
     }
 
+    /// Whether a record shows its own end, so that the text after it on the same line is not part of it.
+    fn has_delimited_records(&self) -> bool {
+        false
+    }
+
     /// A codec whose decoders also fill column `index` of their schema with the metadata `key`.
     fn with_metadata(
         &self,

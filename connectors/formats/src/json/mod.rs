@@ -102,6 +102,10 @@ impl TextCodec for JsonOptions {
         "json"
     }
 
+    fn has_delimited_records(&self) -> bool {
+        true
+    }
+
     fn is_changelog(&self) -> bool {
         self.changes.is_some()
     }

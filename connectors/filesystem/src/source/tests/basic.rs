@@ -203,12 +203,35 @@ fn a_watched_directory_takes_new_and_growing_files() {
         harness.pass_ms(1_000);
     }
     assert_eq!(seen, [5]);
-    append(&a, " at all\n");
-    let error = (0..3).find_map(|_| {
-        harness.pass_ms(1_000);
-        drain(&mut *reader, 10).err()
-    });
-    assert!(error.unwrap().to_string().contains("append whole lines"));
+    for text in [" at", " all\n6,x\n"] {
+        append(&a, text);
+        for _ in 0..3 {
+            harness.pass_ms(1_000);
+            seen.extend(drain(&mut *reader, 10).unwrap().0);
+        }
+    }
+    assert_eq!(seen, [5, 6]);
+    assert!(harness.warnings.list()[0].example.contains("its row is truncated"));
+}
+
+#[test]
+fn a_bounded_table_needs_nothing_that_it_has_read() {
+    for name in ["x.csv", "x.csv.gz"] {
+        let dir = TempDir::new().unwrap();
+        let table = dir.path().join("table");
+        std::fs::create_dir(&table).unwrap();
+        match name {
+            "x.csv" => append(&table.join(name), "1,a\n2,b\n"),
+            _ => write_gz(&table.join(name), "1,a\n2,b\n"),
+        }
+        let harness = SourceHarness::new();
+        let source = source(&table, &[]);
+        let mut reader = harness.open(&source, (0, 1), &[]).unwrap();
+        assert!(matches!(reader.poll(2).unwrap(), SourcePoll::Batch(_)));
+        let states = reader.snapshot().unwrap();
+        std::fs::remove_dir_all(&table).unwrap();
+        assert_eq!(restart(&harness, &source, &states).unwrap(), [] as [i64; 0]);
+    }
 }
 
 #[test]

@@ -268,3 +268,38 @@ fn a_partial_line_is_read_only_after_the_file_stops_changing() {
     // Its row is not late: the split ends after it, and at once.
     assert_eq!(log.read(&mut *reader, 1), (vec![18], vec!["a.csv".into()]));
 }
+
+#[test]
+fn a_partial_line_that_is_no_record_waits_and_holds_nothing_back() {
+    for (before, rows) in [("1,x\n", vec![1]), ("", vec![])] {
+        let log = Log::new(&format!("{before}2,\"half"));
+        let mut reader = log.open(&[]);
+        assert_eq!(log.read(&mut *reader, 200), (rows, vec!["a.csv".into()]));
+        let warnings = log.harness.warnings.list();
+        assert!(warnings.len() == 1 && warnings[0].count == 1, "{warnings:?}");
+        append(&log.path.with_file_name("b.csv"), "7,x\n");
+        assert_eq!(log.read(&mut *reader, 3).0, [7]);
+        let states = reader.snapshot().unwrap();
+        append(&log.path, " a line\"\n3,x\n");
+        for mut reader in [reader, log.open(&states)] {
+            assert_eq!(log.read(&mut *reader, 3).0, [2, 3]);
+        }
+    }
+}
+
+#[test]
+fn the_only_line_of_a_file_is_read_once_if_its_line_end_is_late() {
+    for (id, parallelism) in (1..=6).flat_map(|id| [(id, 1), (id, 3)]) {
+        let log = Log::new(&format!("{id},x"));
+        let open = |subtask| log.harness.open(&log.source, (subtask, parallelism), &[]).unwrap();
+        let mut readers: Vec<_> = (0..parallelism).map(open).collect();
+        let mut read = || {
+            let rows = readers.iter_mut().flat_map(|reader| log.read(&mut **reader, 65).0);
+            Vec::from_iter(rows)
+        };
+        assert_eq!(read(), [id]);
+        append(&log.path, "\n9,x\n");
+        assert_eq!(read(), [9]);
+        assert!(log.harness.warnings.list().is_empty());
+    }
+}
