@@ -8,12 +8,14 @@ use holdfast_aws::AwsRole;
 use holdfast_common::limits::STORAGE_DEADLINE;
 use holdfast_common::location::StoreKind;
 use holdfast_runtime::io_pool;
+use holdfast_storage::output_directory::mount_of;
 use holdfast_storage::{ObjectLocation, S3Settings, StoreSettings};
 use object_store::path::Path;
 use object_store::{ObjectStore, ObjectStoreExt, PutMode};
 use std::collections::BTreeMap;
 use std::hash::{BuildHasher, RandomState};
 use std::io::ErrorKind;
+use std::path::PathBuf;
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
@@ -56,6 +58,15 @@ pub(super) fn unique_bits() -> u64 {
 #[derive(Clone)]
 pub(super) struct Warehouse {
     stores: StoreSettings,
+    /// The local directories of one table, as they were when it was loaded.
+    mounts: Arc<[MountedDirectory]>,
+}
+
+struct MountedDirectory {
+    path: PathBuf,
+    /// See [`mount_of`].
+    mount: String,
+    existed: bool,
 }
 
 /// Lays properties of Iceberg's `S3FileIO` or of Hadoop's S3A over the settings, with the role that belongs to them.
@@ -239,7 +250,44 @@ impl Warehouse {
             override_s3(&mut stores.s3, properties, role);
             stores = stores.with_hadoop_properties(azure_properties(properties));
         }
-        Self { stores }
+        Self {
+            stores,
+            mounts: Arc::new([]),
+        }
+    }
+
+    /// Has every write fail while one of these directories is not on the file system that has it now. A file below an empty
+    /// mount point would be lost to the table.
+    pub(super) fn pin(&mut self, directories: &[String]) {
+        let mounted = |location: &String| match address(location) {
+            Ok(FileAddress::Local(path)) => Some(MountedDirectory {
+                mount: mount_of(&path),
+                existed: path.is_dir(),
+                path,
+            }),
+            _ => None,
+        };
+        self.mounts = directories.iter().filter_map(mounted).collect();
+    }
+
+    /// Takes the credentials of `newer`, and keeps the pinned directories.
+    pub(super) fn renew(&mut self, newer: Self) {
+        self.stores = newer.stores;
+    }
+
+    /// Fails in a way that is retried unless the pinned directories are still mounted.
+    pub(super) fn require_mounted(&self) -> Result<()> {
+        let is_gone = |directory: &&MountedDirectory| {
+            (directory.existed && !directory.path.is_dir()) || mount_of(&directory.path) != directory.mount
+        };
+        match self.mounts.iter().find(is_gone) {
+            Some(gone) => Err(IcebergError::unavailable(format!(
+                "the table's directory '{}' was on {}, and is no longer there: mount it again",
+                gone.path.display(),
+                gone.mount
+            ))),
+            None => Ok(()),
+        }
     }
 
     /// Runs one request about an object. The directory of a local file is created.
@@ -333,12 +381,14 @@ impl Warehouse {
 
     fn put(&self, location: &str, content: Bytes, mode: PutMode) -> Result<bool> {
         let timeout = STORAGE_DEADLINE + Duration::from_secs(content.len() as u64 / BYTES_PER_SECOND_MIN);
-        self.request("write", location, timeout, async move |store, path| {
+        self.require_mounted()?;
+        let is_written = self.request("write", location, timeout, async move |store, path| {
             match store.put_opts(&path, content.into(), mode.into()).await {
                 Err(object_store::Error::AlreadyExists { .. }) => Ok(false),
                 other => other.map(|_| true),
             }
-        })
+        })?;
+        self.require_mounted().map(|()| is_written)
     }
 
     /// Writes a file atomically and durably.

@@ -228,7 +228,11 @@ impl IcebergCatalog for HadoopCatalog<'_> {
         let expired = document.begin_version(location, base.next_timestamp_ms(self.options));
         updates.iter().try_for_each(|update| document.apply(update))?;
         let deletes_versions = base.deletes_old_versions();
-        if !self.write_version(version + 1, &document, deletes_versions.then_some(location))? {
+        // The catalog's own access to files is not pinned.
+        base.files.require_mounted()?;
+        let is_written = self.write_version(version + 1, &document, deletes_versions.then_some(location))?;
+        base.files.require_mounted()?;
+        if !is_written {
             return Ok(false);
         }
         if deletes_versions {

@@ -91,10 +91,13 @@ pub(super) trait IcebergCatalog {
     /// may follow a request that was repeated on its way, so only the next [`Self::load`] is certain.
     fn commit(&self, base: &LoadedTable, updates: &[TableUpdate]) -> Result<bool>;
 
-    /// As [`Self::load`], of a table that must exist.
+    /// As [`Self::load`], of a table that must exist, and whose files may be written.
     fn load_existing(&self) -> Result<LoadedTable> {
         let text = "the table does not exist in its catalog; if it was renamed or dropped, rename it back or restore it";
-        self.load()?.ok_or_else(|| IcebergError::denied(text.to_owned()))
+        let mut table = self.load()?.ok_or_else(|| IcebergError::denied(text.to_owned()))?;
+        let directories = ["data", "metadata"].map(|kind| table.directory(kind));
+        table.files.pin(&directories);
+        Ok(table)
     }
 }
 
@@ -127,6 +130,7 @@ impl LoadedTable {
 
     /// Fails in a way that is retried if the table is on a local path, and this machine does not see its current snapshot.
     pub(super) fn require_mounted(&self) -> Result<()> {
+        self.files.require_mounted()?;
         let list = self
             .metadata
             .current_snapshot()

@@ -122,6 +122,22 @@ fn output_is_not_lost_on_a_worker_that_sees_the_catalog_but_not_the_tables_files
 }
 
 #[test]
+fn nothing_is_written_below_the_mount_point_of_an_unmounted_table() {
+    let lake = TestLake::new();
+    lake.commit(&[lake.prepared(JOB, 0, 1)]);
+    let options = lake.options();
+    let table = crate::catalog::open(&options).unwrap().load_existing().unwrap();
+    let (directory, elsewhere) = (options.location(), lake.dir.path().join("elsewhere"));
+    let file = format!("{}/late.parquet", table.directory("data"));
+    std::fs::rename(&directory, &elsewhere).unwrap();
+    let error = table.files.write(&file, "rows".into()).unwrap_err();
+    assert!(error.is_transient() && error.to_string().contains("mount it again"), "{error}");
+    assert!(!std::path::Path::new(&directory).exists());
+    std::fs::rename(&elsewhere, &directory).unwrap();
+    table.files.write(&file, "rows".into()).unwrap();
+}
+
+#[test]
 fn a_missing_table_is_awaited_and_another_one_is_refused() {
     let mut lake = TestLake::new();
     let pending = [lake.prepared(JOB, 0, 3)];

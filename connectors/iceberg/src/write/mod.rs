@@ -275,7 +275,7 @@ impl IcebergSubtask {
                     && let Ok(table) =
                         catalog::open(&self.options).and_then(|catalog| catalog.load_existing())
                 {
-                    files = table.files;
+                    files.renew(table.files);
                 }
                 files.write(location, content.clone())
             })

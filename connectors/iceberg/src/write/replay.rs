@@ -90,11 +90,11 @@ fn replay(
         "replaying the deferred rows of an Iceberg sink"
     );
     match write_files(options, table, prepared, rows) {
-        // Another worker may have committed the log just now, and deleted it.
-        Err(error)
-            if error.kind == IcebergErrorKind::Lost && is_committed(&catalog.load_existing()?, prepared)? =>
-        {
-            Ok(None)
+        // Another worker may have committed the log just now, and deleted it. Or the table has just been unmounted.
+        Err(error) if error.kind == IcebergErrorKind::Lost => {
+            let table = catalog.load_existing()?;
+            table.require_mounted()?;
+            is_committed(&table, prepared)?.then_some(None).ok_or(error)
         }
         written => written,
     }
