@@ -2,7 +2,7 @@
 //! leader.
 
 use holdfast_base::display::texts;
-use holdfast_common::{AttemptId, CheckpointId, JobId};
+use holdfast_common::CheckpointId;
 use holdfast_dataflow::connector::{
     Changelog, Committable, ConnectorError, Sink, SinkContext, SinkPace, SinkProperties, SinkWriter,
 };
@@ -47,10 +47,6 @@ impl Sink for CollectSink {
     }
 
     fn commit(&self, _: CheckpointId, _: &[Committable]) -> Result<(), ConnectorError> {
-        Ok(())
-    }
-
-    fn recover(&self, _: JobId, _: AttemptId, _: Option<CheckpointId>) -> Result<(), ConnectorError> {
         Ok(())
     }
 }

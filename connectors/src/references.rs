@@ -422,12 +422,7 @@ impl Sink for Deferred<Arc<dyn Sink>> {
     }
 
     fn recover(&self, job: JobId, attempt: AttemptId, restored: Option<CheckpointId>) -> ConnectorResult<()> {
-        // A recovery is tried for ever. Where there is nothing to undo, a missing value fails the deployment instead.
-        if !self.properties().commits {
-            return Ok(());
-        }
-        self.run(|table| self.connectors.sink(table)?.recover(job, attempt, restored))
-            .map(drop)
+        self.conclude(&CommitScope::of_recovery(job, attempt, restored))
     }
 
     fn commit_in(&self, scope: &CommitScope, committables: &[Committable]) -> ConnectorResult<()> {
@@ -436,6 +431,7 @@ impl Sink for Deferred<Arc<dyn Sink>> {
     }
 
     fn conclude(&self, scope: &CommitScope) -> ConnectorResult<()> {
+        // A recovery is tried for ever. Where there is nothing to undo, a missing value fails the deployment instead.
         if !self.properties().commits {
             return Ok(());
         }

@@ -105,6 +105,8 @@ pub struct LiveJob {
     pub missing_object: Option<holdfast_proto::control::RepairedObject>,
     /// How often the commit under way has failed, and why the last time.
     pub commit_failures: Option<(u32, String)>,
+    /// When the commit or the sinks' recovery that is under way began.
+    pub commit_began_ms: Option<UnixMillis>,
     /// The leader is about to delete what aborted checkpoints have left.
     pub is_sweep_due: bool,
     /// What the autoscaler wants, if that is another parallelism than the job has.

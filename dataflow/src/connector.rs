@@ -585,19 +585,6 @@ pub trait Sink: Send + Sync {
     /// Anything else stops the job.
     fn commit(&self, checkpoint: CheckpointId, committables: &[Committable]) -> Result<(), ConnectorError>;
 
-    /// Before tasks start from `restored` (or from nothing): removes what abandoned attempts left behind and makes
-    /// invisible again what checkpoints after `restored` had committed. Called after the restored checkpoint's own
-    /// committables were committed. `job` limits what may be touched to this job's output. May block.
-    ///
-    /// # Errors
-    /// As [`Self::commit`]; a sink that cannot undo a later commit returns [`ConnectorError::conflict`].
-    fn recover(
-        &self,
-        job: JobId,
-        attempt: AttemptId,
-        restored: Option<CheckpointId>,
-    ) -> Result<(), ConnectorError>;
-
     /// [`Self::commit`] as the runtime calls it. A sink that keeps committed rows hidden for a while needs the scope.
     ///
     /// # Errors
@@ -606,16 +593,28 @@ pub trait Sink: Send + Sync {
         self.commit(scope.checkpoint.unwrap_or_default(), committables)
     }
 
-    /// Called after all sinks have committed the checkpoint, if the scope recovers or is the job's last. It includes
-    /// [`Self::recover`].
+    /// Called after all sinks have committed the checkpoint, if the scope recovers or is the job's last. It makes all committed
+    /// rows visible. A recovery also removes what abandoned attempts of the job left behind, and makes invisible again what later
+    /// checkpoints had committed. A sink without commits has nothing to do. Idempotent, and may block.
     ///
     /// # Errors
-    /// As [`Self::recover`].
-    fn conclude(&self, scope: &CommitScope) -> Result<(), ConnectorError> {
-        match scope.recovers {
-            true => self.recover(scope.job, scope.attempt, scope.checkpoint),
-            false => Ok(()),
-        }
+    /// As [`Self::commit`]; a sink that cannot undo a later commit returns [`ConnectorError::conflict`].
+    fn conclude(&self, _scope: &CommitScope) -> Result<(), ConnectorError> {
+        Ok(())
+    }
+
+    /// [`Self::conclude`] before tasks start from `restored`, or from nothing. The runtime does not call it, so no sink
+    /// overrides it.
+    ///
+    /// # Errors
+    /// As [`Self::conclude`].
+    fn recover(
+        &self,
+        job: JobId,
+        attempt: AttemptId,
+        restored: Option<CheckpointId>,
+    ) -> Result<(), ConnectorError> {
+        self.conclude(&CommitScope::of_recovery(job, attempt, restored))
     }
 
     /// Deletes all rows of the table, to which the job has `written` rows and is not writing now. May block.

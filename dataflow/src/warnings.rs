@@ -26,6 +26,9 @@ pub const LONG_HISTORY: &str = "snapshots that every commit to a table has to re
 /// problem.
 pub const SMALL_FILES: &str = "small files that a sink has written since the job's last restart";
 
+/// As [`SMALL_FILES`], of a table that counts its own files, whoever has written them.
+pub const UNCOMPACTED_FILES: &str = "small files of a table that needs compaction";
+
 /// The warning by which a CDC source reports that its publication breaks the application's writes, with [`Warnings::set`]. The
 /// leader lists it as a problem.
 pub const REFUSED_WRITES: &str = "published tables whose UPDATE and DELETE PostgreSQL refuses";

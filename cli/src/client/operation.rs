@@ -293,7 +293,7 @@ pub async fn report_leftovers(client: &RestClient, job: &str) {
         for commit in details
             .warnings
             .iter()
-            .filter(|warning| warning.kind == "commit-fails")
+            .filter(|warning| ["commit-fails", "commit-abandoned"].contains(&warning.kind.as_str()))
         {
             notify!("warning: {}; {}", printable(&commit.message), commit.advice);
         }

@@ -3,9 +3,9 @@
 
 use super::options::{COMMIT_INTERVAL, CatalogAddress, IcebergOptions, hadoop_property, store_of};
 use holdfast_base::factory::{ConnectorFactory, FactoryContext};
+use holdfast_common::CheckpointId;
 use holdfast_common::features::REMOTE_FILES;
 use holdfast_common::location::{Location, StoreKind};
-use holdfast_common::{AttemptId, CheckpointId, JobId};
 use holdfast_dataflow::catalog::{CatalogAction, CatalogResponse};
 use holdfast_dataflow::connector::{
     Changelog, CommitScope, Committable, ConnectorError, Sink, SinkContext, SinkPace, SinkProperties,
@@ -210,35 +210,23 @@ impl Sink for IcebergSink {
         Err(not_built(&self.0))
     }
 
-    fn recover(
-        &self,
-        job: JobId,
-        attempt: AttemptId,
-        restored: Option<CheckpointId>,
-    ) -> Result<(), ConnectorError> {
+    fn conclude(&self, scope: &CommitScope) -> Result<(), ConnectorError> {
         #[cfg(feature = "iceberg")]
-        return super::commit::recover(&self.0, job, restored)
-            .map_err(|error| error.about(&self.0))
-            .and_then(|()| {
-                super::write::recover_row_logs(&self.0, job, attempt, restored)
-                    .map_err(|error| error.about_commit(&self.0))
-            });
+        {
+            if scope.recovers {
+                super::commit::recover(&self.0, scope.job, scope.checkpoint)
+                    .map_err(|error| error.about(&self.0))?;
+            } else if !scope.is_last {
+                return Ok(());
+            }
+            // The attempt of a final checkpoint is over too. The writer of a dead-letter table does not learn that the input has
+            // ended, so it may have deferred rows.
+            let next = holdfast_common::AttemptId(scope.attempt.0 + u64::from(!scope.recovers));
+            super::write::recover_row_logs(&self.0, scope.job, next, scope.checkpoint)
+                .map_err(|error| error.about_commit(&self.0))
+        }
         #[cfg(not(feature = "iceberg"))]
         Err(not_built(&self.0))
-    }
-
-    fn conclude(&self, scope: &CommitScope) -> Result<(), ConnectorError> {
-        if scope.recovers {
-            return self.recover(scope.job, scope.attempt, scope.checkpoint);
-        }
-        // The writer of a dead-letter table does not learn that the input has ended, so it may have deferred rows.
-        #[cfg(feature = "iceberg")]
-        if scope.is_last {
-            let after_last = AttemptId(scope.attempt.0 + 1);
-            return super::write::recover_row_logs(&self.0, scope.job, after_last, scope.checkpoint)
-                .map_err(|error| error.about_commit(&self.0));
-        }
-        Ok(())
     }
 }
 

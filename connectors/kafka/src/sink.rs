@@ -6,9 +6,10 @@ use super::properties;
 use super::table::{self, RecordLayout, RecordPart, Topics};
 use super::transactional_ids::JobPrefix;
 use super::writer::KafkaWriter;
-use holdfast_common::{AttemptId, CheckpointId, JobId};
+use holdfast_common::CheckpointId;
 use holdfast_dataflow::connector::{
-    Changelog, Committable, ConnectorError, Sink, SinkContext, SinkPace, SinkProperties, SinkWriter,
+    Changelog, CommitScope, Committable, ConnectorError, Sink, SinkContext, SinkPace, SinkProperties,
+    SinkWriter,
 };
 use holdfast_dataflow::graph::TableSpec;
 use holdfast_dataflow::options::Options;
@@ -294,20 +295,15 @@ impl Sink for KafkaSink {
         )
     }
 
-    fn recover(
-        &self,
-        job: JobId,
-        attempt: AttemptId,
-        restored: Option<CheckpointId>,
-    ) -> Result<(), ConnectorError> {
+    fn conclude(&self, scope: &CommitScope) -> Result<(), ConnectorError> {
         match &self.target.transaction_prefix {
-            Some(prefix) => commit::recover(
+            Some(prefix) if scope.recovers => commit::recover(
                 &self.target.settings,
-                JobPrefix::new(prefix, job),
-                attempt,
-                restored,
+                JobPrefix::new(prefix, scope.job),
+                scope.attempt,
+                scope.checkpoint,
             ),
-            None => Ok(()),
+            _ => Ok(()),
         }
     }
 }

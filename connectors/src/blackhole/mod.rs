@@ -2,7 +2,7 @@
 
 use arrow::record_batch::RecordBatch;
 use holdfast_base::factory::{ConnectorFactory, FactoryContext};
-use holdfast_common::{AttemptId, CheckpointId, JobId};
+use holdfast_common::CheckpointId;
 use holdfast_dataflow::connector::{
     Changelog, Committable, ConnectorError, PrepareJob, RowKind, Sink, SinkContext, SinkPace, SinkProperties,
     SinkWriter,
@@ -65,10 +65,6 @@ impl Sink for BlackholeSink {
     }
 
     fn commit(&self, _: CheckpointId, _: &[Committable]) -> Result<(), ConnectorError> {
-        Ok(())
-    }
-
-    fn recover(&self, _: JobId, _: AttemptId, _: Option<CheckpointId>) -> Result<(), ConnectorError> {
         Ok(())
     }
 }

@@ -2,7 +2,7 @@
 
 use arrow::record_batch::RecordBatch;
 use holdfast_base::factory::{ConnectorFactory, FactoryContext};
-use holdfast_common::{AttemptId, CheckpointId, JobId};
+use holdfast_common::CheckpointId;
 use holdfast_dataflow::connector::{
     Changelog, Committable, ConnectorError, PrepareJob, RowKind, Sink, SinkContext, SinkPace, SinkProperties,
     SinkWriter,
@@ -84,10 +84,6 @@ impl Sink for PrintSink {
     }
 
     fn commit(&self, _: CheckpointId, _: &[Committable]) -> Result<(), ConnectorError> {
-        Ok(())
-    }
-
-    fn recover(&self, _: JobId, _: AttemptId, _: Option<CheckpointId>) -> Result<(), ConnectorError> {
         Ok(())
     }
 }

@@ -142,6 +142,12 @@ impl State {
             Command::SetCleanedUp {
                 job, is_cleaned_up, ..
             } => crate::ended::set_cleaned_up(self, *job, *is_cleaned_up),
+            Command::SettleCommit {
+                job,
+                is_last,
+                failure,
+                ..
+            } => crate::ended::settle_commit(self, *job, *is_last, failure.as_deref()),
             Command::SummarizeJob { job, summary } => crate::ended::summarize(self, *job, *summary),
             Command::DiscardCheckpoints { job } => crate::ended::discard_checkpoints(self, *job),
             Command::Restore(step) => crate::restore::apply(self, index, step),

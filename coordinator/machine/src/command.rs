@@ -154,7 +154,7 @@ pub enum Command {
         directories: Vec<holdfast_proto::snapshot::OutputDirectory>,
     },
     /// The first leader of a new cluster has looked for a lost one in snapshot storage. A later result changes nothing. From
-    /// feature level 5 on, as the next four.
+    /// feature level 5 on, as the next five.
     CheckForLostCluster {
         /// The cluster whose recovery this one waits for, if there is one.
         lost: Option<ClusterId>,
@@ -169,6 +169,17 @@ pub enum Command {
         job: JobId,
         /// The new value.
         is_cleaned_up: bool,
+    },
+    /// Sinks to which the job no longer writes have published their rows and removed their unfinished output, or never will.
+    SettleCommit {
+        /// Current leader's epoch.
+        epoch: LeaderEpoch,
+        /// Which job.
+        job: JobId,
+        /// Whether the job has ended. Otherwise an update has replaced the sinks.
+        is_last: bool,
+        /// Why the work is given up; `None` if it is done.
+        failure: Option<String>,
     },
     /// Sets [`crate::state::Job::summary`].
     SummarizeJob {

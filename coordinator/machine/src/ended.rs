@@ -1,13 +1,16 @@
-//! Ended jobs: what spares a new leader from visiting them, and who still needs their checkpoints (docs/internals/adr/0080).
+//! Ended jobs: what their sinks still owe, what spares a new leader from visiting them, and who still needs their checkpoints
+//! (docs/internals/adr/0080).
 
-use crate::apply::ApplyResult;
+use crate::apply::{ApplyResult, bounded};
 use crate::command::{Rejection, Response};
 use crate::jobs::find;
 use crate::operations::{Operation, OperationKind};
 use crate::state::{Job, State};
 use holdfast_common::JobId;
+use holdfast_common::clock::UnixMillis;
 use holdfast_common::features::ENDED_JOBS;
-use holdfast_proto::command::EndedJobSummary;
+use holdfast_common::limits::EXCEPTION_TEXT_BYTES_MAX;
+use holdfast_proto::command::{AbandonedCommit, EndedJobSummary};
 
 impl Job {
     /// Whether a new leader has nothing to do for it.
@@ -80,7 +83,9 @@ impl State {
         })
     }
 
-    fn has_successor_that_ran(&self, job: &Job) -> bool {
+    /// Whether one of the job's [successors](Self::successors) has completed a checkpoint.
+    #[must_use]
+    pub fn has_successor_that_ran(&self, job: &Job) -> bool {
         self.successors(job)
             .any(|successor| successor.checkpoint_stats.completed > 0)
     }
@@ -102,6 +107,46 @@ pub(crate) fn set_cleaned_up(state: &mut State, id: JobId, is_cleaned_up: bool) 
     Ok(Response::Done)
 }
 
+/// Decides what a job that ends now still owes.
+pub(crate) fn close_output(job: &mut Job, now_ms: UnixMillis) {
+    if job.owes_last_commit && job.damage.is_some() {
+        // Its sinks would retract output that no attempt replays.
+        job.owes_last_commit = false;
+        if job.checkpoints.values().any(|c| c.needs_commit) {
+            let reason = "the job has ended while its newest checkpoint could not be restored";
+            abandon_commit(job, reason, now_ms);
+        }
+    }
+    // The commit of a final checkpoint is the last one.
+    job.owes_last_commit &= !job.latest_restorable().is_some_and(|c| c.is_final && c.committed);
+}
+
+fn abandon_commit(job: &mut Job, reason: &str, now_ms: UnixMillis) {
+    job.abandoned_commit = Some(AbandonedCommit {
+        at_ms: now_ms,
+        reason: bounded(reason, EXCEPTION_TEXT_BYTES_MAX),
+    });
+}
+
+pub(crate) fn settle_commit(
+    state: &mut State,
+    id: JobId,
+    is_last: bool,
+    failure: Option<&str>,
+) -> ApplyResult {
+    state.require_level(ENDED_JOBS, "the record of a job's last commit")?;
+    let now_ms = state.now_ms;
+    let job = match is_last {
+        true => find_ended(state, id)?,
+        false => find(state, id)?,
+    };
+    let was_open = !is_last || std::mem::take(&mut job.owes_last_commit);
+    if let Some(reason) = failure.filter(|_| was_open) {
+        abandon_commit(job, reason, now_ms);
+    }
+    Ok(Response::Done)
+}
+
 pub(crate) fn summarize(state: &mut State, id: JobId, summary: EndedJobSummary) -> ApplyResult {
     find_ended(state, id)?.summary = Some(summary);
     Ok(Response::Done)
@@ -116,5 +161,8 @@ pub(crate) fn discard_checkpoints(state: &mut State, id: JobId) -> ApplyResult {
     let job = find_ended(state, id)?;
     job.checkpoints.values_mut().for_each(|c| c.retired = true);
     job.is_cleaned_up = false;
+    // Without a checkpoint to go by, the sinks would retract all of their output.
+    job.owes_last_commit = false;
+    job.abandoned_commit = None;
     Ok(Response::Done)
 }

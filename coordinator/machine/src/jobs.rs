@@ -11,7 +11,7 @@ use crate::command::{Command, FailureCause, Rejection, Response};
 use crate::operations::transitions;
 use crate::state::{Attempt, Job, JobFailure, JobStatus, OutOfMemory, SlotAssignment, State};
 use holdfast_common::clock::UnixMillis;
-use holdfast_common::features::{COMMIT_DEADLINES, JOB_HISTORY};
+use holdfast_common::features::{COMMIT_DEADLINES, ENDED_JOBS, JOB_HISTORY};
 use holdfast_common::inject::{self, bugs};
 use holdfast_common::limits::{
     ACTIVE_JOBS_MAX, ENDED_JOBS_MAX, EXCEPTION_TEXT_BYTES_MAX, EXCEPTIONS_PER_JOB, FAILURE_TIMES_PER_JOB,
@@ -192,6 +192,8 @@ fn submit(state: &mut State, command: &Command) -> ApplyResult {
         output_kept_through: CheckpointId(0),
         output_directories: Vec::new(),
         is_cleaned_up: false,
+        owes_last_commit: false,
+        abandoned_commit: None,
         summary: None,
         exceptions: VecDeque::new(),
         next_checkpoint: CheckpointId(1),
@@ -300,6 +302,7 @@ fn start_attempt(
     let now_ms = state.now_ms;
     let attempt = AttemptId(holdfast_common::generation::number(state.generation(), index));
     let counts_planned = state.feature_level >= JOB_HISTORY;
+    let records_last_commit = state.feature_level >= ENDED_JOBS;
     let job = find_live(state, id)?;
     require_current(job, replaces)?;
     if job.status == JobStatus::Cancelling || job.stopping().is_some() {
@@ -329,6 +332,7 @@ fn start_attempt(
         return Err(Rejection::Conflict(text));
     }
     crate::damage::fall_back(job, now_ms)?;
+    job.owes_last_commit |= records_last_commit && restore.is_some();
     let is_dry_run = job.standstill.is_some();
     job.attempts = job.attempts.saturating_add(u32::from(!is_dry_run));
     if counts_planned && !is_dry_run && has_ended_as_planned(job) {
@@ -361,6 +365,7 @@ fn has_ended_as_planned(job: &Job) -> bool {
 
 fn attempt_running(state: &mut State, id: JobId, attempt: AttemptId) -> ApplyResult {
     let now_ms = state.now_ms;
+    let records_last_commit = state.feature_level_of(attempt) >= ENDED_JOBS;
     let job = find_live(state, id)?;
     require_current(job, Some(attempt))?;
     match job.status {
@@ -386,6 +391,7 @@ fn attempt_running(state: &mut State, id: JobId, attempt: AttemptId) -> ApplyRes
         )));
     }
     current.running_ms = Some(now_ms);
+    job.owes_last_commit |= records_last_commit;
     job.out_of_memory = None;
     set_status(job, JobStatus::Running, now_ms);
     transitions::attempt_running(job, now_ms);
@@ -569,12 +575,13 @@ pub(crate) fn finish(job: &mut Job, status: JobStatus, now_ms: UnixMillis, last_
     job.ended_ms = Some(now_ms);
     job.restart_at_ms = 0;
     job.standstill = None;
+    crate::ended::close_output(job, now_ms);
     job.damage = None;
     transitions::job_ended(job, now_ms);
 }
 
-/// Evicts the oldest ended jobs beyond the limit. Prefers those without objects to collect, because garbage collection finds
-/// objects through the job's record. The job that has `just_ended` stays, because a client may be waiting for its result.
+/// Evicts the oldest ended jobs beyond the limit. Prefers those without a commit to do or objects to collect, because the leader
+/// finds both through the job's record. The job that has `just_ended` stays, because a client may be waiting for its result.
 pub(crate) fn bound_ended(state: &mut State, just_ended: JobId) {
     let ended = state.jobs.values().filter(|j| j.status.is_terminal());
     let excess = ended.clone().count().saturating_sub(ENDED_JOBS_MAX);
@@ -584,7 +591,13 @@ pub(crate) fn bound_ended(state: &mut State, just_ended: JobId) {
     let last_jobs = state.last_jobs();
     let mut evictable: Vec<(bool, Option<UnixMillis>, JobId)> = ended
         .filter(|j| j.id != just_ended && !last_jobs.contains(&j.id))
-        .map(|j| (j.checkpoints.values().any(|c| c.retired), j.ended_ms, j.id))
+        .map(|j| {
+            (
+                j.owes_last_commit || j.checkpoints.values().any(|c| c.retired),
+                j.ended_ms,
+                j.id,
+            )
+        })
         .collect();
     evictable.sort_unstable();
     evictable.truncate(excess.saturating_sub(last_jobs.len()));

@@ -272,6 +272,8 @@ impl JobRecord {
         job.last_reports.clear();
         // A cluster that recovers the job stores a record of its own generation.
         job.is_cleaned_up = false;
+        // The record is not written again when that commit is done.
+        job.owes_last_commit &= !job.status.is_terminal();
         job.checkpoint_stats.history.clear();
         job.exceptions.drain(..job.exceptions.len().saturating_sub(1));
         // What is left of them is swept as orphans.

@@ -181,8 +181,13 @@ pub struct Job {
     /// The local directories that it writes. From feature level 5 on.
     pub output_directories: Vec<holdfast_proto::snapshot::OutputDirectory>,
     /// It has ended, its last job record is stored, and snapshot storage has only its retained checkpoints. From feature level 5
-    /// on, as the next.
+    /// on, as the next three.
     pub is_cleaned_up: bool,
+    /// Its sinks may have hidden rows or unfinished output. If it has ended, the leader still has them publish or remove that,
+    /// and keeps its checkpoints until then.
+    pub owes_last_commit: bool,
+    /// The last such work that was given up, at its end or after an update.
+    pub abandoned_commit: Option<holdfast_proto::command::AbandonedCommit>,
     /// Set soon after its end, so that listing it needs no plan.
     pub summary: Option<holdfast_proto::command::EndedJobSummary>,
     /// The first checkpoint id that is not reserved.

@@ -138,7 +138,7 @@ async fn delete_job(api: &Api, cluster: ClusterId, id: JobId) -> Result<Leftover
         if !job.is_cleaned_up && state.feature_level >= JOB_RECORDS {
             records::write(api.deps.snapshots.as_ref(), cluster, &JobRecord::new(&state, job)).await?;
         }
-        if job.latest_restorable().is_some() {
+        if job.latest_restorable().is_some() || job.owes_last_commit || job.abandoned_commit.is_some() {
             api.propose(Command::DiscardCheckpoints { job: id }).await?;
         }
     }

@@ -292,6 +292,8 @@ pub enum FromWorker {
         checkpoint: CheckpointId,
         /// As in the command.
         part: CommitPart,
+        /// Why a sink that an update has replaced could not publish or remove its output.
+        replaced_sink_failure: Option<String>,
     },
     /// Some sink has not.
     CommitFailed {

@@ -6,6 +6,7 @@ use holdfast_common::{Incarnation, VertexId};
 use holdfast_dataflow::adopt::{StateMismatch, adopted_uids};
 use holdfast_dataflow::compatibility::JobDescription;
 use holdfast_dataflow::graph::JobGraph;
+use holdfast_dataflow::guarantee::SinkGuarantee;
 use holdfast_dataflow::identity::OperatorIdentity;
 use holdfast_dataflow::operator::OperatorSpec;
 use holdfast_machine::state::{Job, SlotAssignment};
@@ -25,6 +26,8 @@ pub struct JobTopology {
     pub has_fixed_parallelism: bool,
     /// A source commits its offsets before the job ends.
     pub commits_offsets: bool,
+    /// A sink commits its output, so the job's end needs a commit too.
+    pub commits_output: bool,
     /// A source waits for a checkpoint of its start position.
     pub needs_initial_checkpoint: bool,
     /// A source needs its newest positions for a fallback, so each manifest has a copy.
@@ -101,6 +104,10 @@ impl JobTopology {
             }),
             commits_offsets: nodes
                 .any(|node| matches!(&node.spec, OperatorSpec::Source(source) if source.commits_offsets)),
+            commits_output: graph.sinks().any(|(_, table)| {
+                // A dead-letter table has no guarantee of its own.
+                table.guarantee == SinkGuarantee::Transactional || table.descriptor.delaying_options.is_some()
+            }),
             fingerprint: graph.fingerprint(),
             description: JobDescription::of(graph),
             max_parallelism: graph.max_parallelism,
@@ -144,6 +151,7 @@ impl JobTopology {
             has_fixed_parallelism: false,
             vertices: vertices.collect(),
             commits_offsets: false,
+            commits_output: true,
             needs_initial_checkpoint: false,
             needs_newest_positions: false,
             description: JobDescription::decode(&manifest.description).unwrap_or_default(),

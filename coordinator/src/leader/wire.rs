@@ -173,6 +173,7 @@ pub fn message(message: WorkerMessage) -> Result<FromWorker, WorkerMessageError>
                 slices: m.slices,
                 recover: m.recover,
             },
+            replaced_sink_failure: Some(m.replaced_sink_failure).filter(|failure| !failure.is_empty()),
         },
         Body::CommitFailed(m) => FromWorker::CommitFailed {
             job: job(&m.job_id)?,

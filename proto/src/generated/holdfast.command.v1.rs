@@ -10,7 +10,7 @@ pub struct Proposal {
     pub epoch: u64,
     #[prost(
         oneof = "proposal::Command",
-        tags = "10, 11, 12, 13, 14, 15, 16, 17, 18, 19, 20, 21, 22, 23, 24, 25, 26, 27, 28, 29, 30, 40, 60, 61, 70, 71, 72, 80, 81, 90, 91, 100, 110, 111, 120, 135, 140, 180, 181, 182, 183, 184"
+        tags = "10, 11, 12, 13, 14, 15, 16, 17, 18, 19, 20, 21, 22, 23, 24, 25, 26, 27, 28, 29, 30, 40, 60, 61, 70, 71, 72, 80, 81, 90, 91, 100, 110, 111, 120, 135, 140, 180, 181, 182, 183, 184, 185"
     )]
     pub command: ::core::option::Option<proposal::Command>,
 }
@@ -107,6 +107,8 @@ pub mod proposal {
         SummarizeJob(super::SummarizeJob),
         #[prost(bytes, tag = "184")]
         DiscardCheckpointsOfJob(::prost::bytes::Bytes),
+        #[prost(message, tag = "185")]
+        SettleCommit(super::SettleCommit),
     }
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
@@ -455,6 +457,24 @@ pub struct SetCleanedUp {
     pub job: ::prost::bytes::Bytes,
     #[prost(bool, tag = "2")]
     pub is_cleaned_up: bool,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct SettleCommit {
+    #[prost(bytes = "bytes", tag = "1")]
+    pub job: ::prost::bytes::Bytes,
+    #[prost(bool, tag = "2")]
+    pub is_last: bool,
+    /// Empty if the commit is done.
+    #[prost(string, tag = "3")]
+    pub failure: ::prost::alloc::string::String,
+}
+/// Work of a job's sinks that is no longer tried.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct AbandonedCommit {
+    #[prost(uint64, tag = "1")]
+    pub at_ms: u64,
+    #[prost(string, tag = "2")]
+    pub reason: ::prost::alloc::string::String,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct SummarizeJob {
@@ -1231,6 +1251,10 @@ pub struct Job {
     pub is_cleaned_up: bool,
     #[prost(message, optional, tag = "181")]
     pub summary: ::core::option::Option<EndedJobSummary>,
+    #[prost(bool, tag = "182")]
+    pub owes_last_commit: bool,
+    #[prost(message, optional, tag = "183")]
+    pub abandoned_commit: ::core::option::Option<AbandonedCommit>,
 }
 /// Why a job waits for workers with more memory.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]

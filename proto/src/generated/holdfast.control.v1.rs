@@ -722,6 +722,9 @@ pub struct CommitDone {
     pub slices: u32,
     #[prost(bool, tag = "6")]
     pub recover: bool,
+    /// Why a sink of the script that an update has replaced could not publish or remove its output; empty if all could.
+    #[prost(string, tag = "7")]
+    pub replaced_sink_failure: ::prost::alloc::string::String,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct CommitFailed {

@@ -29,8 +29,8 @@ mod upsert_keys;
 mod warnings;
 
 use crate::{PlanError, ScriptAnalyzer, stack};
+use holdfast_common::CheckpointId;
 use holdfast_common::config::Configuration;
-use holdfast_common::{AttemptId, CheckpointId, JobId};
 use holdfast_dataflow::connector::{
     COLLECT, Changelog, Committable, ConnectorError, ConnectorRegistry, Sink, SinkContext, SinkPace,
     SinkProperties, SinkWriter, Source, SourceContext, SourceProperties, SourceReader, SplitState,
@@ -160,10 +160,6 @@ impl Sink for FakeTable {
     }
 
     fn commit(&self, _: CheckpointId, _: &[Committable]) -> Result<(), ConnectorError> {
-        never()
-    }
-
-    fn recover(&self, _: JobId, _: AttemptId, _: Option<CheckpointId>) -> Result<(), ConnectorError> {
         never()
     }
 }

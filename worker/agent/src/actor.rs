@@ -145,8 +145,8 @@ impl Agent {
             }),
             AgentEffect::Command(key, command) => return self.command(key, command),
             AgentEffect::Commit(commit, command) => self.spawn(async move {
-                let failure = commits::execute(&services, commit, *command).await;
-                Ok(Some(AgentInput::Committed(commit, failure)))
+                let outcome = commits::execute(&services, commit, *command).await;
+                Ok(Some(AgentInput::Committed(commit, outcome)))
             }),
             AgentEffect::CacheCheckpoint(job, command) => self.followers.follow(job, *command),
             AgentEffect::CachePlan(command) => self.spawn(async move {

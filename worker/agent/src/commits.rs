@@ -12,7 +12,7 @@ use holdfast_dataflow::connector::{
     CommitScope, Committable, ConnectorError, ConnectorErrorKind, ConnectorRegistry, Sink,
 };
 use holdfast_dataflow::graph::JobGraph;
-use holdfast_proto::control::{self, Commit, CommitFailed, TransactionLoss};
+use holdfast_proto::control::{self, Commit, CommitDone, CommitFailed, TransactionLoss};
 use holdfast_proto::snapshot::{OutputDirectory, SinkCommittables};
 use holdfast_runtime::hung_calls::{self, CallKind, JobCall};
 use holdfast_storage::output_directory::JobDirectory;
@@ -126,31 +126,32 @@ impl CommitError {
     }
 }
 
-/// Executes the leader's command, and returns its failure for the reply.
+/// Executes the leader's command, and returns its outcome for the reply.
 pub(crate) async fn execute(
     services: &WorkerServices,
     id: InFlightCommit,
     command: Commit,
-) -> Option<CommitFailed> {
+) -> Result<CommitDone, CommitFailed> {
     let reports_loss = command.reports_loss;
-    let error = commit_slice(services, id, command).await.err()?;
-    Some(CommitFailed {
-        reason: error.to_string(),
-        retryable: error.is_retriable(),
-        plan_mismatch: matches!(&error, CommitError::Plan(error) if error.is_version_mismatch()),
-        loss: match reports_loss {
-            true => error.loss().into(),
-            false => TransactionLoss::None.into(),
-        },
-        ..CommitFailed::default()
-    })
+    commit_slice(services, id, command)
+        .await
+        .map_err(|error| CommitFailed {
+            reason: error.to_string(),
+            retryable: error.is_retriable(),
+            plan_mismatch: matches!(&error, CommitError::Plan(error) if error.is_version_mismatch()),
+            loss: match reports_loss {
+                true => error.loss().into(),
+                false => TransactionLoss::None.into(),
+            },
+            ..CommitFailed::default()
+        })
 }
 
 async fn commit_slice(
     services: &WorkerServices,
     id: InFlightCommit,
     command: Commit,
-) -> Result<(), CommitError> {
+) -> Result<CommitDone, CommitError> {
     let WorkerServices {
         planner, registry, ..
     } = services;
@@ -170,21 +171,24 @@ async fn commit_slice(
         stops_at_loss: command.reports_loss && id.slice == 0,
         scope: command.scope.unwrap_or_default(),
     };
-    let scope = work.sink_scope();
+    let (scope, directories) = (work.sink_scope(), work.directories.clone());
     commit(Arc::clone(&graph), Arc::clone(registry), work).await?;
+    let mut done = CommitDone::default();
     // After the commit: recovery discards what is prepared.
     if !command.replaced_sql.is_empty()
         && let Ok(replaced) = planner
             .plan_job(&command.replaced_sql, &command.replaced_config)
             .await
     {
-        recover_replaced(&replaced.graph, &graph, Arc::clone(registry), &scope).await;
+        let failures =
+            conclude_replaced(&replaced.graph, &graph, registry.as_ref(), &scope, &directories).await;
+        done.replaced_sink_failure = failures.join("; ");
     }
     // After the sinks: a job that continues from the offsets skips the records before them.
-    match &command.last_checkpoint {
-        Some(last) => commit_offsets(&graph, registry, &services.store, last).await,
-        None => Ok(()),
+    if let Some(last) = &command.last_checkpoint {
+        commit_offsets(&graph, registry, &services.store, last).await?;
     }
+    Ok(done)
 }
 
 /// Commits, then recovers if asked.
@@ -200,15 +204,20 @@ pub async fn commit(
     running.await?
 }
 
-/// Has the sinks of the script that an update has replaced remove their unfinished output, unless the job has them still.
-/// A failure is only logged, since the update may be for a server that is gone.
-async fn recover_replaced(
+/// Has the sinks of the script that an update has replaced publish their hidden rows and remove their unfinished output, unless
+/// the job has them still. A failure stops nothing, since the update may be for a server that is gone. Returns the failures at
+/// locations that the job has left.
+async fn conclude_replaced(
     replaced: &JobGraph,
     graph: &JobGraph,
-    registry: Arc<dyn ConnectorRegistry>,
+    registry: &dyn ConnectorRegistry,
     scope: &CommitScope,
-) {
+    directories: &[OutputDirectory],
+) -> Vec<String> {
     let job = scope.job;
+    let sinks = graph.sinks().filter_map(|(_, table)| registry.sink(table).ok());
+    let locations: Vec<Option<String>> = sinks.map(|sink| sink.properties().location).collect();
+    let mut failures = Vec::new();
     for (_, table) in replaced.sinks() {
         if graph
             .sinks()
@@ -216,9 +225,24 @@ async fn recover_replaced(
         {
             continue;
         }
-        let (registry, owned) = (Arc::clone(&registry), table.clone());
-        let scope = scope.clone();
-        let recovery = holdfast_runtime::blocking(move || registry.sink(&owned)?.conclude(&scope));
+        let sink = registry.sink(table);
+        let is_left = sink
+            .as_ref()
+            .is_ok_and(|sink| !locations.contains(&sink.properties().location));
+        let scope = CommitScope {
+            is_last: scope.is_last || is_left,
+            ..scope.clone()
+        };
+        let directories = directories.to_vec();
+        let recovery = holdfast_runtime::blocking(move || -> Result<(), ConnectorError> {
+            let sink = sink?;
+            if let Some(path) = sink.properties().shared_directory {
+                // An empty mount point would look like a table without hidden rows.
+                let found = JobDirectory { job, path }.identify(&directories);
+                found.map_err(|e| ConnectorError::io(e.to_string()).caused_by(e))?;
+            }
+            sink.conclude(&scope)
+        });
         let reason = match tokio::time::timeout(REPLACED_DEADLINE, recovery).await {
             Ok(Ok(Ok(()))) => continue,
             Ok(Ok(Err(error))) => error.to_string(),
@@ -226,7 +250,14 @@ async fn recover_replaced(
             Err(_) => format!("timed out after {} s", REPLACED_DEADLINE.as_secs()),
         };
         tracing::warn!(%job, sink = table.name, reason, "a sink of the replaced script may leave unfinished output");
+        failures.extend(is_left.then(|| {
+            format!(
+                "an update has moved sink '{}', which fails at its former location: {reason}",
+                table.name
+            )
+        }));
     }
+    failures
 }
 
 /// The committables that a manifest lists for a sink.
@@ -402,13 +433,11 @@ mod tests {
             self.0.seen.lock().unwrap().push(text);
             Ok(())
         }
-        fn recover(
-            &self,
-            _: JobId,
-            attempt: AttemptId,
-            restored: Option<CheckpointId>,
-        ) -> Result<(), ConnectorError> {
-            let text = format!("{} recovers to {restored:?} for {attempt}", self.1);
+        fn conclude(&self, scope: &CommitScope) -> Result<(), ConnectorError> {
+            let text = format!(
+                "{} recovers to {:?} for {}",
+                self.1, scope.checkpoint, scope.attempt
+            );
             self.0.seen.lock().unwrap().push(text);
             Ok(())
         }

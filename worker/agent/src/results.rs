@@ -7,10 +7,10 @@
 use super::source_pause::SourcePauses;
 use super::{discovery, nested_results};
 use arrow::record_batch::RecordBatch;
+use holdfast_common::CheckpointId;
 use holdfast_common::limits::{
     RESULT_OFFER_WAIT, RESULT_PAGE_BYTES, RESULT_ROW_BYTES_MAX, RESULT_WAITING_BYTES_MAX, RPC_DEADLINE,
 };
-use holdfast_common::{AttemptId, CheckpointId, JobId};
 use holdfast_dataflow::buffer_limit::BufferLimit;
 use holdfast_dataflow::connector::{
     COLLECT, Changelog, Committable, ConnectorError, ConnectorRegistry, PrepareJob, Readiness, RowKind, Sink,
@@ -101,10 +101,6 @@ impl Sink for WorkerConnectors {
     }
 
     fn commit(&self, _: CheckpointId, _: &[Committable]) -> Result<(), ConnectorError> {
-        Ok(())
-    }
-
-    fn recover(&self, _: JobId, _: AttemptId, _: Option<CheckpointId>) -> Result<(), ConnectorError> {
         Ok(())
     }
 }

@@ -16,7 +16,7 @@ use arrow::datatypes::{DataType, Float64Type, Int64Type, SchemaRef, TimeUnit};
 use arrow::error::ArrowError;
 use arrow::record_batch::RecordBatch;
 use arrow::util::display::{ArrayFormatter, FormatOptions};
-use holdfast_common::{AttemptId, CheckpointId, JobId};
+use holdfast_common::CheckpointId;
 use holdfast_dataflow::connector::*;
 use holdfast_dataflow::descriptor::{ConnectorDescriptor, LocationOption, OptionRole, SinkKind};
 use holdfast_dataflow::graph::{JobGraph, TableSpec};
@@ -523,10 +523,6 @@ impl Sink for TextTable {
 
     /// The harness reads the committables itself.
     fn commit(&self, _: CheckpointId, _: &[Committable]) -> Result<(), ConnectorError> {
-        Ok(())
-    }
-
-    fn recover(&self, _: JobId, _: AttemptId, _: Option<CheckpointId>) -> Result<(), ConnectorError> {
         Ok(())
     }
 }

@@ -12,7 +12,7 @@ mod writer;
 pub use queue::{FlushQueue, Flusher, SinkRetries, WriteObstacle, WriteReport, reject, resume};
 
 use arrow::record_batch::RecordBatch;
-use holdfast_common::{AttemptId, CheckpointId, JobId};
+use holdfast_common::CheckpointId;
 use holdfast_dataflow::connector::{
     Changelog, Committable, ConnectorError, RowKind, Sink, SinkContext, SinkPace, SinkProperties, SinkWriter,
 };
@@ -136,10 +136,6 @@ impl<T: AsyncTable> Sink for AsyncSink<T> {
     }
 
     fn commit(&self, _: CheckpointId, _: &[Committable]) -> Result<(), ConnectorError> {
-        Ok(())
-    }
-
-    fn recover(&self, _: JobId, _: AttemptId, _: Option<CheckpointId>) -> Result<(), ConnectorError> {
         Ok(())
     }
 }

@@ -9,9 +9,9 @@ use super::writeback::{UnfinishedSync, Writeback};
 use crate::io_error;
 use crate::partition::split_folder;
 use arrow::record_batch::RecordBatch;
+use holdfast_common::CheckpointId;
 use holdfast_common::inject::{self, bugs, points};
 use holdfast_common::markers::COMMITTED_ROWS_LOST;
-use holdfast_common::{AttemptId, CheckpointId, JobId};
 use holdfast_dataflow::connector::{
     CommitScope, Committable, ConnectorError, ConnectorErrorKind, EarlyWrites, PrepareJob, Readiness,
     RowKind, Sink, SinkContext, SinkPace, SinkProperties, SinkWriter,
@@ -23,6 +23,7 @@ use std::collections::BTreeSet;
 use std::fs::File;
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex, PoisonError};
+use std::time::Duration;
 
 const VERSION: u32 = 1;
 
@@ -142,22 +143,6 @@ impl LocalSink {
         listed.iter().try_for_each(|dir| sync_directory(self.sync, dir))
     }
 
-    /// For a recovery without committed output to undo. It finds only hidden files, which cost nothing but space, so a failure
-    /// is ignored. A directory has one such sweep at a time, also if a job restarts in a loop.
-    fn remove_abandoned_later(&self, scope: &CommitScope) {
-        static BUSY: Mutex<BTreeSet<PathBuf>> = Mutex::new(BTreeSet::new());
-        let busy = || BUSY.lock().unwrap_or_else(PoisonError::into_inner);
-        if !busy().insert(self.directory.clone()) {
-            return;
-        }
-        let (sink, scope) = (self.clone(), scope.clone());
-        holdfast_runtime::io_pool::spawn(move || async move {
-            let directory = sink.directory.clone();
-            let _ = holdfast_runtime::blocking(move || sink.remove_abandoned(&scope)).await;
-            busy().remove(&directory);
-        });
-    }
-
     /// See [`sweep`].
     pub(super) fn sweep(
         &self,
@@ -205,6 +190,28 @@ pub(super) fn sweep(
     Err(ConnectorError::io(format!(
         "'{directory}' keeps receiving files of earlier attempts; check whether a stale worker still writes there"
     )))
+}
+
+/// For a recovery without committed output to undo. Its sweep finds only hidden files, which cost nothing but space, so the
+/// restart goes on after `timeout`, and a later failure is ignored. The job and directory that `key` names have one such sweep at a
+/// time, also if the job restarts in a loop.
+pub(super) fn sweep_in_background(
+    key: String,
+    timeout: Duration,
+    sweep: impl FnOnce() -> Result<(), ConnectorError> + Send + 'static,
+) -> Result<(), ConnectorError> {
+    static BUSY: Mutex<BTreeSet<String>> = Mutex::new(BTreeSet::new());
+    let busy = || BUSY.lock().unwrap_or_else(PoisonError::into_inner);
+    if !busy().insert(key.clone()) {
+        return Ok(());
+    }
+    let (sender, outcome) = std::sync::mpsc::channel();
+    holdfast_runtime::io_pool::spawn(move || async move {
+        let swept = holdfast_runtime::blocking(sweep).await;
+        busy().remove(&key);
+        let _ = sender.send(swept.unwrap_or(Ok(())));
+    });
+    outcome.recv_timeout(timeout).unwrap_or(Ok(()))
 }
 
 impl Sink for LocalSink {
@@ -272,15 +279,6 @@ impl Sink for LocalSink {
         conflict.map_or(Ok(()), Err)
     }
 
-    fn recover(
-        &self,
-        job: JobId,
-        attempt: AttemptId,
-        restored: Option<CheckpointId>,
-    ) -> Result<(), ConnectorError> {
-        self.conclude(&CommitScope::of_recovery(job, attempt, restored))
-    }
-
     fn conclude(&self, scope: &CommitScope) -> Result<(), ConnectorError> {
         if !scope.recovers {
             return Ok(());
@@ -289,8 +287,9 @@ impl Sink for LocalSink {
             std::fs::read_dir(&self.directory).is_ok_and(|mut names| names.nth(NAMES_WAITED_FOR).is_some())
         };
         if scope.is_newest && !scope.is_last && is_large() {
-            self.remove_abandoned_later(scope);
-            return Ok(());
+            let (sink, scope) = (self.clone(), scope.clone());
+            let key = format!("{} {}", scope.job, self.directory.display());
+            return sweep_in_background(key, Duration::ZERO, move || sink.remove_abandoned(&scope));
         }
         self.remove_abandoned(scope)
     }

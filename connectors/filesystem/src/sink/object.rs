@@ -13,9 +13,9 @@ use crate::io_error;
 use crate::path::{TableStore, require_level};
 use arrow::record_batch::RecordBatch;
 use bytes::Bytes;
+use holdfast_common::CheckpointId;
 use holdfast_common::limits::{SINK_PART_BYTES, STORAGE_BYTES_PER_SECOND_MIN, STORAGE_DEADLINE};
 use holdfast_common::location::StoreKind;
-use holdfast_common::{AttemptId, CheckpointId, JobId};
 use holdfast_dataflow::connector::{
     CommitScope, Committable, ConnectorError, ConnectorErrorKind, EarlyWrites, PrepareJob, Readiness,
     RowKind, Sink, SinkContext, SinkPace, SinkProperties, SinkWriter,
@@ -138,15 +138,6 @@ impl Sink for ObjectSink {
     fn commit(&self, _checkpoint: CheckpointId, committables: &[Committable]) -> Result<(), ConnectorError> {
         let uploads = committables.iter().map(|c| decode(&c.data));
         complete_all(&self.target.clone()?, uploads.collect::<Result<_, _>>()?)
-    }
-
-    fn recover(
-        &self,
-        job: JobId,
-        attempt: AttemptId,
-        restored: Option<CheckpointId>,
-    ) -> Result<(), ConnectorError> {
-        self.conclude(&CommitScope::of_recovery(job, attempt, restored))
     }
 
     fn conclude(&self, scope: &CommitScope) -> Result<(), ConnectorError> {

@@ -1,6 +1,6 @@
 //! The recovery of the sink on stores: removes the files that the restored checkpoint does not know.
 
-use super::local::sweep;
+use super::local::{sweep, sweep_in_background};
 use super::names;
 use super::object::{ObjectTarget, wait};
 use crate::partition::split_folder;
@@ -12,9 +12,22 @@ use holdfast_storage::object_store::list::PaginatedListOptions;
 use holdfast_storage::object_store::{self, ObjectStoreExt as _};
 use std::collections::BTreeSet;
 use std::sync::Arc;
+use std::time::Duration;
+
+/// How long a restart waits for the listing of a table's top directory, which has all files of a table without partitions.
+const LISTING_WAIT: Duration = Duration::from_secs(1);
 
 impl ObjectTarget {
     pub(super) fn remove_abandoned(self: &Arc<Self>, scope: &CommitScope) -> Result<(), ConnectorError> {
+        if !scope.is_newest || scope.is_last || self.location.multipart.is_some() {
+            return self.remove_abandoned_now(scope);
+        }
+        let key = format!("{} {}", scope.job, self.location.url);
+        let (target, scope) = (Arc::clone(self), scope.clone());
+        sweep_in_background(key, LISTING_WAIT, move || target.remove_abandoned_now(&scope))
+    }
+
+    fn remove_abandoned_now(self: &Arc<Self>, scope: &CommitScope) -> Result<(), ConnectorError> {
         let (job, attempt, restored) = (scope.job, scope.attempt, scope.checkpoint);
         let pass = || {
             let abandoned = match (scope.is_newest, &self.location.multipart) {

@@ -17,9 +17,9 @@ use super::object::wait;
 use super::rolling::{self, RollingSink};
 use arrow::record_batch::RecordBatch;
 use futures::{FutureExt as _, TryStreamExt as _, future::BoxFuture, future::try_join_all};
+use holdfast_common::CheckpointId;
 use holdfast_common::features::CONNECTOR_IDENTITY;
 use holdfast_common::limits::STORAGE_DEADLINE;
-use holdfast_common::{AttemptId, CheckpointId, JobId};
 use holdfast_dataflow::connector::{
     CommitScope, Committable, ConnectorError, EarlyWrites, PrepareJob, Readiness, RowKind, Sink, SinkContext,
     SinkProperties, SinkState, SinkWriter,
@@ -110,15 +110,6 @@ impl Sink for PartitionCommitSink {
             parallelism,
         };
         marking.run(&folders, &reached)
-    }
-
-    fn recover(
-        &self,
-        job: JobId,
-        attempt: AttemptId,
-        restored: Option<CheckpointId>,
-    ) -> Result<(), ConnectorError> {
-        self.files.recover(job, attempt, restored)
     }
 
     fn conclude(&self, scope: &CommitScope) -> Result<(), ConnectorError> {

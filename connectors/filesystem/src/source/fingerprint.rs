@@ -54,7 +54,11 @@ pub(super) fn first_line_hashes(
     // 0 means none.
     let hash = |line: &[u8]| xxhash_rust::xxh3::xxh3_64(&line_ends.swapped(line)).max(1);
     // The text of a header that is not complete yet may be a row too.
-    let unfinished = if before == text.len() && !text.contains(&b'\n') { text } else { rows };
+    let unfinished = if before == text.len() && !text.contains(&b'\n') {
+        text
+    } else {
+        rows
+    };
     Ok(FirstLineHashes {
         complete: line.map(hash),
         for_assignment: line.or((!unfinished.is_empty()).then_some(unfinished)).map(hash),

@@ -10,7 +10,9 @@
 
 use super::bad_input::{report_read_again, report_removed};
 use super::file::{FileStat, SourcePath};
-use super::fingerprint::{ContentMatch, FirstLineHashes, content_match, first_line, first_line_hashes, is_copy_of};
+use super::fingerprint::{
+    ContentMatch, FirstLineHashes, content_match, first_line, first_line_hashes, is_copy_of,
+};
 use super::objects::Prefetch;
 use super::position::{FileIdentity, FilePosition};
 use super::segments::{file_of, stem_of};
@@ -287,8 +289,15 @@ impl TextFileReader {
         let is_mid_line = position.mid_line && !is_resumed;
         if !self.claim(index)? {
             let what = "files whose only line was read before its line end arrived, and which another subtask reads again";
-            let example = || format!("{}: its first row may count twice; append whole lines", found.path.display());
-            self.context.warnings.report(what, u64::from(is_mid_line), example);
+            let example = || {
+                format!(
+                    "{}: its first row may count twice; append whole lines",
+                    found.path.display()
+                )
+            };
+            self.context
+                .warnings
+                .report(what, u64::from(is_mid_line), example);
             return Ok(());
         }
         let split = &mut self.splits[index];

@@ -204,7 +204,9 @@ impl FileSplit {
             stream.fill(|| self.location(self.position.line))?;
             let end = memchr::memchr(b'\n', stream.window());
             let bytes = end.map_or(stream.window().len(), |end| end + 1);
-            let has_text = stream.window()[..bytes].iter().any(|byte| !matches!(byte, b'\r' | b'\n'));
+            let has_text = stream.window()[..bytes]
+                .iter()
+                .any(|byte| !matches!(byte, b'\r' | b'\n'));
             if has_text && format.has_delimited_records() {
                 self.position.mid_line = false;
                 break;

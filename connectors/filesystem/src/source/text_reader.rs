@@ -26,8 +26,8 @@ use holdfast_base::snapshot_rows::SnapshotWarning;
 use holdfast_common::features::FILE_TEXT_TAIL;
 use holdfast_common::limits::{SOURCE_FILES_OPEN_MAX, SOURCE_POLL_BYTES_MAX};
 use holdfast_dataflow::connector::{
-    ConnectorError, ConnectorErrorKind, SnapshotChanges, SourceBatch, SourceContext, SourcePoll, SourceReader, SplitDemand,
-    SplitState,
+    ConnectorError, ConnectorErrorKind, SnapshotChanges, SourceBatch, SourceContext, SourcePoll,
+    SourceReader, SplitDemand, SplitState,
 };
 use holdfast_dataflow::rejection::RowOrigins;
 use holdfast_dataflow::resnapshot::SnapshotMarker;
@@ -344,7 +344,13 @@ impl TextFileReader {
             let at_end = is_complete && (is_at_last_line || !may_wait);
             let preamble = match split.layout {
                 Some(_) => None,
-                None => match preamble(&mut *self.decoder, stream, split, is_complete, &self.context.warnings) {
+                None => match preamble(
+                    &mut *self.decoder,
+                    stream,
+                    split,
+                    is_complete,
+                    &self.context.warnings,
+                ) {
                     Err(error)
                         if may_continue
                             && is_complete
@@ -609,7 +615,8 @@ impl TextFileReader {
             (ReadProgress::Truncate, _) => return Ok(SourcePoll::Marker(SnapshotMarker::Truncate)),
             (ReadProgress::Idle, Some(_)) => self.rest(index),
             (ReadProgress::UnfinishedLine(reason), _) => {
-                let what = "last lines without a line end that are no record, and wait until their files change";
+                let what =
+                    "last lines without a line end that are no record, and wait until their files change";
                 self.context.warnings.report(what, 1, || reason);
                 // Event time does not wait for the line any longer.
                 self.finish(index);

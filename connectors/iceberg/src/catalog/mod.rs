@@ -94,7 +94,9 @@ pub(super) trait IcebergCatalog {
     /// As [`Self::load`], of a table that must exist, and whose files may be written.
     fn load_existing(&self) -> Result<LoadedTable> {
         let text = "the table does not exist in its catalog; if it was renamed or dropped, rename it back or restore it";
-        let mut table = self.load()?.ok_or_else(|| IcebergError::denied(text.to_owned()))?;
+        let mut table = self
+            .load()?
+            .ok_or_else(|| IcebergError::denied(text.to_owned()))?;
         let directories = ["data", "metadata"].map(|kind| table.directory(kind));
         table.files.pin(&directories);
         Ok(table)

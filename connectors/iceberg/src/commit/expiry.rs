@@ -11,7 +11,7 @@ use super::update_table;
 use crate::catalog::{IcebergCatalog, LoadedTable, branch, now_ms};
 use crate::error::Result;
 use crate::options::{COMMIT_INTERVAL, IcebergOptions};
-use holdfast_dataflow::warnings::{LONG_HISTORY, Warnings};
+use holdfast_dataflow::warnings::{LONG_HISTORY, UNCOMPACTED_FILES, Warnings};
 use iceberg::TableUpdate;
 use iceberg::spec::{Manifest, ManifestFile, SnapshotRef, SnapshotReference};
 use std::collections::{BTreeMap, BTreeSet, HashMap};
@@ -24,6 +24,9 @@ const EXPIRED_AT_ONCE: usize = 200;
 const LONG_HISTORY_SNAPSHOTS: usize = 500;
 /// The same of a table whose user has chosen how long they are kept.
 const LONG_RETAINED_SNAPSHOTS: usize = 10_000;
+/// A table needs compaction from so many files on, if they are smaller than this on average: a sixteenth of the default target.
+const MANY_FILES: u64 = 10_000;
+const SMALL_FILE_BYTES: u64 = 32 << 20;
 
 /// A table property for each branch or tag that expiry has removed, with the snapshot's id and the last version that has it.
 const REMOVED_REFERENCE_PREFIX: &str = "holdfast.removed-reference.";
@@ -250,6 +253,19 @@ fn deleted_files(
     Ok(deleted)
 }
 
+/// The files of a snapshot by its summary, if they are too many and too small, and otherwise 0.
+fn uncompacted_files(summary: &HashMap<String, String>) -> u64 {
+    let total = |key: &str| {
+        summary
+            .get(key)
+            .and_then(|text| text.parse::<u64>().ok())
+            .unwrap_or(0)
+    };
+    let files = total("total-data-files").saturating_add(total("total-delete-files"));
+    let are_too_many = files >= MANY_FILES && total("total-files-size") / files < SMALL_FILE_BYTES;
+    if are_too_many { files } else { 0 }
+}
+
 /// Sets the warnings about a table's history, or takes them back.
 pub(crate) fn report_history(options: &IcebergOptions, table: &LoadedTable, warnings: &Warnings) {
     let name = &options.spec.name;
@@ -272,6 +288,13 @@ pub(crate) fn report_history(options: &IcebergOptions, table: &LoadedTable, warn
         Ok(Some(_)) => LONG_RETAINED_SNAPSHOTS,
         _ => LONG_HISTORY_SNAPSHOTS,
     };
+    let head = super::parent_snapshot(options, table).ok().flatten();
+    let small = head.map_or(0, |head| uncompacted_files(&head.summary().additional_properties));
+    warnings.set(UNCOMPACTED_FILES, small, || {
+        format!(
+            "compact the Iceberg table '{name}' and remove its orphan files from another engine, and raise '{COMMIT_INTERVAL}'"
+        )
+    });
     let snapshots = table.metadata.snapshots().len();
     let count = if snapshots >= long { snapshots as u64 } else { 0 };
     warnings.set(LONG_HISTORY, count, || {
@@ -281,4 +304,26 @@ pub(crate) fn report_history(options: &IcebergOptions, table: &LoadedTable, warn
              execution.checkpointing.interval or '{COMMIT_INTERVAL}'"
         )
     });
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_many_small_files_need_compaction() {
+        for (data, deletes, bytes, expected) in [
+            (9_999, 0, 1, 0),
+            (6_000, 4_000, 1 << 30, 10_000),
+            (10_000, 0, 1_u64 << 40, 0),
+        ] {
+            let totals = [
+                ("total-data-files", data),
+                ("total-delete-files", deletes),
+                ("total-files-size", bytes),
+            ];
+            let summary = HashMap::from(totals.map(|(key, total)| (key.to_owned(), total.to_string())));
+            assert_eq!(uncompacted_files(&summary), expected);
+        }
+    }
 }

@@ -131,7 +131,10 @@ fn nothing_is_written_below_the_mount_point_of_an_unmounted_table() {
     let file = format!("{}/late.parquet", table.directory("data"));
     std::fs::rename(&directory, &elsewhere).unwrap();
     let error = table.files.write(&file, "rows".into()).unwrap_err();
-    assert!(error.is_transient() && error.to_string().contains("mount it again"), "{error}");
+    assert!(
+        error.is_transient() && error.to_string().contains("mount it again"),
+        "{error}"
+    );
     assert!(!std::path::Path::new(&directory).exists());
     std::fs::rename(&elsewhere, &directory).unwrap();
     table.files.write(&file, "rows".into()).unwrap();

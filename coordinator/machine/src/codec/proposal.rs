@@ -78,6 +78,7 @@ impl Command {
             | Self::AttemptRunning { epoch, .. }
             | Self::RecordDirectories { epoch, .. }
             | Self::SetCleanedUp { epoch, .. }
+            | Self::SettleCommit { epoch, .. }
             | Self::AttemptFailed { epoch, .. }
             | Self::ReserveCheckpoints { epoch, .. }
             | Self::CompleteCheckpoint { epoch, .. }
@@ -164,6 +165,16 @@ fn command_to(command: &Command) -> (LeaderEpoch, Wire) {
         } => Wire::SetCleanedUp(pb::SetCleanedUp {
             job: job(*id),
             is_cleaned_up: *is_cleaned_up,
+        }),
+        Command::SettleCommit {
+            job: id,
+            is_last,
+            failure,
+            ..
+        } => Wire::SettleCommit(pb::SettleCommit {
+            job: job(*id),
+            is_last: *is_last,
+            failure: failure.clone().unwrap_or_default(),
         }),
         Command::SummarizeJob { job: id, summary } => Wire::SummarizeJob(pb::SummarizeJob {
             job: job(*id),
@@ -481,6 +492,12 @@ fn command_from(epoch: LeaderEpoch, wire: Wire) -> Result<Command> {
             epoch,
             job: job_from(&c.job)?,
             is_cleaned_up: c.is_cleaned_up,
+        },
+        Wire::SettleCommit(c) => Command::SettleCommit {
+            epoch,
+            job: job_from(&c.job)?,
+            is_last: c.is_last,
+            failure: Some(c.failure).filter(|failure| !failure.is_empty()),
         },
         Wire::SummarizeJob(c) => Command::SummarizeJob {
             job: job_from(&c.job)?,

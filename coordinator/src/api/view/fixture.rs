@@ -141,6 +141,8 @@ fn job() -> Job {
         output_kept_through: CheckpointId(0),
         output_directories: Vec::new(),
         is_cleaned_up: false,
+        owes_last_commit: false,
+        abandoned_commit: None,
         summary: None,
         exceptions: VecDeque::from([JobFailure {
             at_ms: 9_500,
@@ -297,6 +299,7 @@ pub(crate) fn running() -> (State, LiveView) {
                 standbys: Vec::new(),
                 missing_object: None,
                 commit_failures: None,
+                commit_began_ms: None,
                 is_sweep_due: false,
                 recommended_parallelism: None,
                 durations: crate::live::CheckpointDurations::default(),

@@ -163,6 +163,7 @@ pub fn details(cluster_snapshot: ClusterSnapshot<'_>, job: &Job, graph: Option<&
             .chain(memory::of_job(cluster_snapshot, job))
             .chain(progress::restart_loop(cluster_snapshot, job))
             .chain(sinks::failing_commit(cluster_snapshot, job))
+            .chain(sinks::abandoned_commit(cluster_snapshot, job))
             .chain(progress::slow_checkpoint(cluster_snapshot, job, graph))
             .collect(),
         standbys: standbys(cluster_snapshot, job),

@@ -88,13 +88,16 @@ pub fn problems(
     }
     found.extend(super::blocklist::problems(cluster_snapshot));
     for job in cluster_snapshot.state.jobs.values() {
-        let files = sinks::many_files(cluster_snapshot, job);
+        let files = sinks::many_files(cluster_snapshot, job)
+            .into_iter()
+            .chain(sinks::uncompacted_tables(cluster_snapshot, job));
         let histories = sinks::long_histories(cluster_snapshot, job).into_iter();
         let of_job = of_job(cluster_snapshot, cluster, job)
             .into_iter()
             .chain(histories.map(|long| warning(sinks::HISTORY_GROWS, long.message, long.advice)))
             .chain(files.map(|many| warning(sinks::MANY_FILES, many.message, many.advice)))
             .chain(super::tables::problems(cluster_snapshot, job))
+            .chain(of_commits(cluster_snapshot, job))
             .chain(damaged_object(cluster_snapshot, job))
             .chain(deletion_backlog(job));
         found.extend(of_job.map(|problem| ProblemInfo {
@@ -116,6 +119,19 @@ fn paused(cluster_snapshot: ClusterSnapshot<'_>, worker: &str) -> Option<Problem
             "look for pauses of its machine or its network; raise heartbeat.timeout if they are usual";
         warning("worker-paused", message, advice)
     })
+}
+
+/// The problems of a job's commits that do not hide its other problems, such as its failure.
+fn of_commits(cluster_snapshot: ClusterSnapshot<'_>, job: &Job) -> impl Iterator<Item = ProblemInfo> + use<> {
+    let owed = sinks::failing_commit(cluster_snapshot, job).filter(|_| job.status.is_terminal());
+    let abandoned = sinks::abandoned_commit(cluster_snapshot, job);
+    let slow = sinks::slow_commit(cluster_snapshot, job);
+    let problems = [
+        owed.map(|owed| error(sinks::COMMIT_FAILS, owed.message, owed.advice)),
+        abandoned.map(|abandoned| warning(sinks::COMMIT_ABANDONED, abandoned.message, abandoned.advice)),
+        slow.map(|slow| warning(sinks::COMMIT_SLOW, slow.message, slow.advice)),
+    ];
+    problems.into_iter().flatten()
 }
 
 fn wrong_clock(cluster_snapshot: ClusterSnapshot<'_>, worker: &str) -> Option<ProblemInfo> {
@@ -309,7 +325,7 @@ fn of_job(cluster_snapshot: ClusterSnapshot<'_>, cluster: &ClusterInfo, job: &Jo
     if let Some(shortage) = slot_shortage(cluster_snapshot, job) {
         return Some(error(JOB_NEEDS_SLOTS, shortage.message, shortage.advice));
     }
-    if let Some(commit) = sinks::failing_commit(cluster_snapshot, job) {
+    if let Some(commit) = sinks::failing_commit(cluster_snapshot, job).filter(|_| !job.status.is_terminal()) {
         return Some(error(sinks::COMMIT_FAILS, commit.message, commit.advice));
     }
     if let Some(restart_loop) = progress::restart_loop(cluster_snapshot, job) {

@@ -1,12 +1,16 @@
-//! Problems of a job's sinks: a commit that keeps failing, a table whose history slows its commits, and too many files.
+//! Problems of a job's sinks: a commit that fails, is slow or is given up, a table's long history, and too many files.
 
 use super::ClusterSnapshot;
-use holdfast_dataflow::warnings::{LONG_HISTORY, SMALL_FILES};
+use holdfast_dataflow::warnings::{LONG_HISTORY, SMALL_FILES, UNCOMPACTED_FILES};
 use holdfast_machine::state::{Job, JobStatus};
 use holdfast_rest::model::JobWarning;
 
 /// The kind of a commit that keeps failing.
 pub const COMMIT_FAILS: &str = "commit-fails";
+/// The kind of a last commit that is no longer tried.
+pub const COMMIT_ABANDONED: &str = "commit-abandoned";
+/// The kind of a commit that takes long.
+pub const COMMIT_SLOW: &str = "commit-slow";
 /// The kind of a table whose snapshots do not expire.
 pub const HISTORY_GROWS: &str = "table-history-grows";
 /// The kind of a sink whose files will become too many.
@@ -16,14 +20,23 @@ pub const MANY_FILES: &str = "many-small-files";
 const COMMIT_FAILURES_MIN: u32 = 3;
 /// A cancellation often meets a commit that is about to succeed.
 const OUTSTANDING_AFTER_MS: u64 = 2_000;
+/// Ten checkpoints at the default interval.
+const SLOW_AFTER_MS: u64 = 10_000;
+/// A commit that is given up is a problem for a week, so that it outlasts a holiday and an alert still ends.
+const ABANDONED_MS: u64 = 7 * 24 * 3_600_000;
 
-/// `Some` while the job's commit is retried after several failures, or is outstanding although the job is cancelled.
+/// `Some` while the job's commit is retried after several failures, or is outstanding although the job is over.
 #[must_use]
 pub fn failing_commit(cluster_snapshot: ClusterSnapshot<'_>, job: &Job) -> Option<JobWarning> {
     let live = cluster_snapshot.live.jobs.get(&job.id);
     let failures = live.and_then(|live| live.commit_failures.as_ref());
+    let reason = failures.map(|(_, reason)| reason.as_str());
     if matches!(job.status, JobStatus::Cancelling | JobStatus::Canceled) {
-        return outstanding_commit(cluster_snapshot, job, failures.map(|(_, reason)| reason.as_str()));
+        return outstanding_commit(cluster_snapshot, job, reason)
+            .or_else(|| owed_commit(cluster_snapshot, job, reason));
+    }
+    if job.status.is_terminal() && job.owes_last_commit {
+        return owed_commit(cluster_snapshot, job, reason);
     }
     let (tries, reason) = failures?;
     (*tries >= COMMIT_FAILURES_MIN).then(|| JobWarning {
@@ -67,6 +80,82 @@ fn outstanding_commit(
         ),
         advice,
     })
+}
+
+/// `Some` while the sinks of an ended job have yet to publish its hidden rows and to remove its unfinished output.
+fn owed_commit(cluster_snapshot: ClusterSnapshot<'_>, job: &Job, reason: Option<&str>) -> Option<JobWarning> {
+    // A cancellation has waited for the sinks already, and the commit of a failed job only begins at its end.
+    let is_late = reason.is_some()
+        || cluster_snapshot.state.workers.is_empty()
+        || cluster_snapshot.now_ms >= job.status_ms + SLOW_AFTER_MS;
+    (job.status.is_terminal() && job.owes_last_commit && is_late).then(|| JobWarning {
+        kind: COMMIT_FAILS.to_owned(),
+        message: format!(
+            "job '{}' has ended, and its sinks have not done their last commit yet: {}",
+            job.name,
+            reason.unwrap_or("no worker has answered")
+        ),
+        advice: format!(
+            "rows of its checkpoints may be hidden until a worker and the sinks are available; `holdfast checkpoints leftovers \
+             {} --delete` gives them up",
+            job.id
+        ),
+    })
+}
+
+/// `Some` for a while after the leader has given up work of the job's sinks.
+#[must_use]
+pub fn abandoned_commit(cluster_snapshot: ClusterSnapshot<'_>, job: &Job) -> Option<JobWarning> {
+    let abandoned = job.abandoned_commit.as_ref()?;
+    (cluster_snapshot.now_ms < abandoned.at_ms + ABANDONED_MS).then(|| JobWarning {
+        kind: COMMIT_ABANDONED.to_owned(),
+        message: format!(
+            "a last commit of job '{}' is given up, because {}",
+            job.name, abandoned.reason
+        ),
+        advice: "rows of its last checkpoints may be missing, and unfinished output may remain; check the tables, unless a job \
+                 continues from its state and writes to the same places"
+            .to_owned(),
+    })
+}
+
+/// `Some` while a job's next checkpoint or its restart waits for a commit that takes long without failing.
+pub(super) fn slow_commit(cluster_snapshot: ClusterSnapshot<'_>, job: &Job) -> Option<JobWarning> {
+    let live = cluster_snapshot.live.jobs.get(&job.id)?;
+    let running_ms = cluster_snapshot.now_ms.saturating_sub(live.commit_began_ms?);
+    let is_only_slow = !job.status.is_terminal() && failing_commit(cluster_snapshot, job).is_none();
+    (running_ms >= SLOW_AFTER_MS && is_only_slow).then(|| JobWarning {
+        kind: COMMIT_SLOW.to_owned(),
+        message: format!(
+            "job '{}' has waited {} s for its sinks to commit or to recover",
+            job.name,
+            running_ms / 1000
+        ),
+        advice: "check the sinks' servers; one worker merges a file sink's staged rows, so smaller files commit sooner, and a \
+                 fallback to an older checkpoint lists the whole table"
+            .to_owned(),
+    })
+}
+
+/// One for each Iceberg sink that reports a table with too many small files.
+pub(super) fn uncompacted_tables(cluster_snapshot: ClusterSnapshot<'_>, job: &Job) -> Vec<JobWarning> {
+    let live = cluster_snapshot.live.jobs.get(&job.id);
+    let tasks = live
+        .filter(|_| !job.status.is_terminal())
+        .into_iter()
+        .flat_map(|live| live.tasks.values());
+    let reported = tasks.flat_map(|task| &task.report.warnings);
+    let small = reported.filter(|warning| warning.message == UNCOMPACTED_FILES && warning.count > 0);
+    small
+        .map(|warning| JobWarning {
+            kind: MANY_FILES.to_owned(),
+            message: format!(
+                "job '{}' writes to a table that has {} small files",
+                job.name, warning.count
+            ),
+            advice: warning.example.clone(),
+        })
+        .collect()
 }
 
 /// One for each sink that reports a long history.
@@ -133,6 +222,43 @@ mod tests {
         let commit = failing_commit(cluster_snapshot, job).into_iter();
         let all = commit.chain(long_histories(cluster_snapshot, job));
         all.map(|warning| warning.message).collect()
+    }
+
+    #[test]
+    fn a_commit_is_reported_while_it_is_slow_or_owed_and_after_it_is_given_up() {
+        let (state, mut live) = fixture::running();
+        live.jobs.get_mut(&fixture::JOB).unwrap().commit_began_ms = Some(10_000);
+        let kinds = |job: &Job, now_ms: u64| {
+            let at = ClusterSnapshot {
+                state: &state,
+                live: &live,
+                now_ms,
+            };
+            let found = [
+                slow_commit(at, job),
+                failing_commit(at, job),
+                abandoned_commit(at, job),
+            ];
+            Vec::from_iter(found.into_iter().flatten().map(|warning| warning.kind))
+        };
+        let mut job = Job::clone(&state.jobs[&fixture::JOB]);
+        job.checkpoints.values_mut().for_each(|c| c.committed = true);
+        job.owes_last_commit = true;
+        assert!(kinds(&job, 19_999).is_empty());
+        assert_eq!(kinds(&job, 20_000), [COMMIT_SLOW]);
+        job.status_ms = 20_000;
+        for status in [JobStatus::Canceled, JobStatus::Failed, JobStatus::Finished] {
+            job.status = status;
+            assert!(kinds(&job, 20_500).is_empty());
+            assert_eq!(kinds(&job, 30_000), [COMMIT_FAILS]);
+        }
+        job.owes_last_commit = false;
+        job.abandoned_commit = Some(holdfast_proto::command::AbandonedCommit {
+            at_ms: 30_000,
+            reason: "no worker can do it".to_owned(),
+        });
+        assert_eq!(kinds(&job, 30_000), [COMMIT_ABANDONED]);
+        assert!(kinds(&job, 30_000 + ABANDONED_MS).is_empty());
     }
 
     #[test]

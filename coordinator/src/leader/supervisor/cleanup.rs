@@ -51,7 +51,9 @@ pub(super) fn retention_with(ctx: &Ctx<'_>, checkpoint: &Checkpoint) -> Checkpoi
 /// The collector would not keep what only corrupt checkpoints name, and those may become restorable again.
 fn may_clean_up(ctx: &Ctx<'_>) -> bool {
     let shared = &ctx.shared;
-    shared.record.is_current(ctx) && ctx.job.damage.is_none() && !shared.commit.is_owed_after_cancel(ctx.job)
+    // The last commit goes by the newest checkpoint.
+    let awaits_commit = ctx.job.status.is_terminal() && ctx.job.owes_last_commit;
+    shared.record.is_current(ctx) && ctx.job.damage.is_none() && !awaits_commit
 }
 
 /// Whether every checkpoint that the job has ever triggered is complete. Checkpoint numbers would have a gap otherwise.

@@ -35,6 +35,7 @@ pub(super) fn by_priority(now: Now) -> Vec<Box<dyn JobPart>> {
         (Upkeep, Box::new(stale_tasks::StaleTaskWatch)),
         (Upkeep, Box::new(plans::JobPlanning)),
         (Upkeep, Box::<commits::Commits>::default()),
+        (Upkeep, Box::<commits::LastCommit>::default()),
         (Upkeep, Box::<cleanup::Cleanup>::default()),
         (Upkeep, Box::<local_recovery::LocalRecovery>::default()),
         (Upkeep, Box::new(audit::Audits::new(now))),

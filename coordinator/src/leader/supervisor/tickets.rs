@@ -32,6 +32,10 @@ pub enum Purpose {
     Complete(CheckpointId),
     /// A checkpoint's sinks have committed.
     CommitDone(CheckpointId),
+    /// The last commit of an ended job is done or given up.
+    LastCommit,
+    /// A sink that an update has replaced could not do its last commit.
+    ReplacedSink,
     /// A checkpoint failed.
     CheckpointFailed,
     /// Checkpoints are retired or forgotten, or an ended job is cleaned up.

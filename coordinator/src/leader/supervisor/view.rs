@@ -63,6 +63,7 @@ impl JobSupervisor {
             tasks: live_tasks(registry, job)?,
             first_slots: vertices.map(|vertex| vertex.first_slot).collect(),
             commit_failures: shared.commit.failures(),
+            commit_began_ms: shared.commit.began_ms(),
             pending,
             durations: shared.tracker.durations(),
             standbys: shared.copies.live_standbys(registry, job),

@@ -164,6 +164,7 @@ impl TopologyPlanner for FixedPlan {
             description: Default::default(),
             has_fixed_parallelism: false,
             commits_offsets: false,
+            commits_output: true,
             needs_initial_checkpoint: false,
             needs_newest_positions: false,
             fingerprint: job.fingerprint.clone(),
@@ -427,6 +428,7 @@ fn obey(body: Body, own: &Bytes, running: &Mutex<Running>, store: &MemStore) -> 
                 slice: m.slice,
                 slices: m.slices,
                 recover: m.recover,
+                replaced_sink_failure: String::new(),
             })]
         }
         _ => Vec::new(),

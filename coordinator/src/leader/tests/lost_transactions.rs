@@ -212,12 +212,8 @@ fn the_partial_loss_of_a_cancelled_job_stays_visible() {
     harness.until(40_000, "its end", |w| w.status() == JobStatus::Canceled);
     harness.lost.extend([(owed.0, TransactionLoss::Partial)]);
     release_commit(&mut harness);
-    harness.advance(60_000);
-    assert_eq!(
-        harness.job().latest_restorable().map(|c| (c.id, c.committed)),
-        Some((owed, false))
-    );
-    harness.until(3_600_000, "it is collected", |w| w.job().checkpoints.is_empty());
+    harness.until(60_000, "it is collected", |w| w.job().checkpoints.is_empty());
+    assert!(!harness.committed.contains(&owed.0) && harness.job().abandoned_commit.is_some());
 }
 
 #[test]
@@ -236,6 +232,10 @@ fn a_cancelled_job_commits_nothing_after_an_hour_or_after_an_upgrade() {
         release_commit(&mut harness);
         harness.until(10_000, "it is collected", |w| w.job().checkpoints.is_empty());
         assert!(!harness.committed.contains(&owed.0));
+        assert_eq!(
+            harness.job().abandoned_commit.is_some(),
+            level == COMMIT_DEADLINES
+        );
     }
 }
 

@@ -10,6 +10,7 @@ mod directories;
 mod failures;
 pub(crate) mod fakes;
 mod harness;
+mod last_commit;
 mod lost_transactions;
 mod memory;
 mod operations;

@@ -518,6 +518,7 @@ impl Simulation {
         Ok(JobTopology {
             has_fixed_parallelism: false,
             commits_offsets: false,
+            commits_output: true,
             needs_initial_checkpoint: false,
             needs_newest_positions: false,
             description: Default::default(),

@@ -483,7 +483,10 @@ impl Simulation {
             retryable,
             ..CommitFailed::default()
         });
-        self.step_agent(worker, AgentInput::Committed(key, failure));
+        self.step_agent(
+            worker,
+            AgentInput::Committed(key, failure.map_or_else(|| Ok(Default::default()), Err)),
+        );
     }
 }
 

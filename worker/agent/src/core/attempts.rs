@@ -228,23 +228,24 @@ impl WorkerAttempts {
     pub(super) fn committed(
         &mut self,
         commit: InFlightCommit,
-        failure: Option<CommitFailed>,
+        outcome: Result<CommitDone, CommitFailed>,
         out: &mut AgentEffects,
     ) {
         self.committing.remove(&commit);
         let job_id = commit.job.to_bytes().to_vec().into();
         let (attempt, checkpoint) = (commit.attempt.0, commit.checkpoint.0);
         let (slice, slices, recover) = (commit.slice, commit.slices, commit.recover);
-        let reply = match failure {
-            None => WorkerBody::CommitDone(CommitDone {
+        let reply = match outcome {
+            Ok(done) => WorkerBody::CommitDone(CommitDone {
                 job_id,
                 attempt,
                 checkpoint,
                 slice,
                 slices,
                 recover,
+                ..done
             }),
-            Some(failure) => WorkerBody::CommitFailed(CommitFailed {
+            Err(failure) => WorkerBody::CommitFailed(CommitFailed {
                 job_id,
                 attempt,
                 checkpoint,

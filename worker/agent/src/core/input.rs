@@ -5,8 +5,8 @@ use holdfast_common::{AttemptId, CheckpointId, ClusterId, JobId, LeaderEpoch};
 use holdfast_proto::control::coordinator_message::Body;
 use holdfast_proto::control::worker_message::Body as WorkerBody;
 use holdfast_proto::control::{
-    AttemptReport, CacheCheckpoint, CachePlan, Commit, CommitFailed, Deploy, DeployFailed, DescribeFunction,
-    FunctionDescribed, ProbeRequest, TaskState, Trigger, Welcome,
+    AttemptReport, CacheCheckpoint, CachePlan, Commit, CommitDone, CommitFailed, Deploy, DeployFailed,
+    DescribeFunction, FunctionDescribed, ProbeRequest, TaskState, Trigger, Welcome,
 };
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -66,7 +66,8 @@ pub enum AgentInput {
     },
     /// The attempt's tasks are gone.
     Cancelled(AttemptKey),
-    Committed(InFlightCommit, Option<CommitFailed>),
+    /// The reply, without the fields that name the commit.
+    Committed(InFlightCommit, Result<CommitDone, CommitFailed>),
     /// The answer to `DescribeFunction`, which only the leader of this epoch understands.
     Described(LeaderEpoch, FunctionDescribed),
     /// The answer to `CheckTakeover`: its generation, if that has taken over.

@@ -131,7 +131,7 @@ impl AgentCore {
                 needs_report,
             } => self.attempts.deployed(key, failure, needs_report, out),
             AgentInput::Cancelled(key) => out.push(attempts::cancelled(key)),
-            AgentInput::Committed(commit, failure) => self.attempts.committed(commit, failure, out),
+            AgentInput::Committed(commit, outcome) => self.attempts.committed(commit, outcome, out),
             AgentInput::Described(epoch, answer) if epoch == self.attempts.fencing.epoch() => {
                 out.push(AgentEffect::send(WorkerBody::FunctionDescribed(answer)));
             }

@@ -235,7 +235,7 @@ fn a_repeated_commit_runs_again_only_after_the_first_has_ended() {
     };
     assert_eq!(agent.receive(command.clone()), []);
     assert_eq!(
-        names(&agent.step(AgentInput::Committed(commit, None))),
+        names(&agent.step(AgentInput::Committed(commit, Ok(Default::default())))),
         ["CommitDone"]
     );
     assert_eq!(names(&agent.receive(command)), ["Commit"]);

@@ -121,7 +121,7 @@ pub(super) struct Ledger {
     /// The checkpoint of the last report that is applied, by sink and subtask of that attempt.
     applied: BTreeMap<String, CheckpointId>,
     pub(super) layouts: Vec<Layout>,
-    open: BTreeMap<String, StagedFile>,
+    pub(super) open: BTreeMap<String, StagedFile>,
     /// Visible files that a fallback may have to cut, oldest first.
     pub(super) closed: Vec<StagedFile>,
     /// They must be done before anything else is decided.

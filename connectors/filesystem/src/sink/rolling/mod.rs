@@ -29,7 +29,7 @@ use super::local::LocalSink;
 use super::names::short_job;
 use super::object::ObjectSink;
 use super::output::SinkOptions;
-use holdfast_common::{AttemptId, CheckpointId, JobId};
+use holdfast_common::{CheckpointId, JobId};
 use holdfast_dataflow::connector::{
     CommitScope, Committable, ConnectorError, Sink, SinkContext, SinkProperties, SinkWriter,
 };
@@ -130,15 +130,6 @@ impl Sink for RollingSink {
             self.staging(job)?.commit(scope, &reports)?;
         }
         published
-    }
-
-    fn recover(
-        &self,
-        job: JobId,
-        attempt: AttemptId,
-        restored: Option<CheckpointId>,
-    ) -> Result<(), ConnectorError> {
-        self.conclude(&CommitScope::of_recovery(job, attempt, restored))
     }
 
     fn conclude(&self, scope: &CommitScope) -> Result<(), ConnectorError> {

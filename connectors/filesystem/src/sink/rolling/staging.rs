@@ -188,14 +188,13 @@ impl Staging {
         self.files.delete(&Vec::from_iter(
             abandoned.iter().map(|name| format!("{folder}{name}")),
         ))?;
-        if !scope.is_last || stored.ledger.attempt > next {
+        // An update may have left the table only by its path's spelling, so that the job's next attempt writes here.
+        if !scope.is_last || stored.ledger.attempt > next || !stored.ledger.open.is_empty() {
             return Ok(());
         }
         // One after the other and the oldest first, so that no outdated version is ever the highest.
-        let mut ledgers = self.files.list(&self.ledger_folder())?;
-        ledgers.sort();
-        for name in ledgers {
-            self.files.delete(&[format!("{}{name}", self.ledger_folder())])?;
+        for version in self.versions()?.range(..=stored.version) {
+            self.files.delete(&[self.ledger_name(*version)])?;
         }
         self.files.delete_folder(&self.ledger_folder())?;
         self.files.delete_folder(&folder)

@@ -12,6 +12,7 @@ use arrow::datatypes::Int64Type;
 use arrow::record_batch::RecordBatch;
 use futures::TryStreamExt as _;
 use holdfast_base::testing::{TestClock, clock, sink_context, source_context, test_table};
+use holdfast_common::AttemptId;
 use holdfast_common::location::StoreKind;
 use holdfast_dataflow::connector::{ConnectorErrorKind, Source as _, SourcePoll};
 use holdfast_dataflow::graph::TableSpec;

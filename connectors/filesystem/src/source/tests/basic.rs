@@ -211,7 +211,11 @@ fn a_watched_directory_takes_new_and_growing_files() {
         }
     }
     assert_eq!(seen, [5, 6]);
-    assert!(harness.warnings.list()[0].example.contains("its row is truncated"));
+    assert!(
+        harness.warnings.list()[0]
+            .example
+            .contains("its row is truncated")
+    );
 }
 
 #[test]

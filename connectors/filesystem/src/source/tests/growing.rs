@@ -291,10 +291,16 @@ fn a_partial_line_that_is_no_record_waits_and_holds_nothing_back() {
 fn the_only_line_of_a_file_is_read_once_if_its_line_end_is_late() {
     for (id, parallelism) in (1..=6).flat_map(|id| [(id, 1), (id, 3)]) {
         let log = Log::new(&format!("{id},x"));
-        let open = |subtask| log.harness.open(&log.source, (subtask, parallelism), &[]).unwrap();
+        let open = |subtask| {
+            log.harness
+                .open(&log.source, (subtask, parallelism), &[])
+                .unwrap()
+        };
         let mut readers: Vec<_> = (0..parallelism).map(open).collect();
         let mut read = || {
-            let rows = readers.iter_mut().flat_map(|reader| log.read(&mut **reader, 65).0);
+            let rows = readers
+                .iter_mut()
+                .flat_map(|reader| log.read(&mut **reader, 65).0);
             Vec::from_iter(rows)
         };
         assert_eq!(read(), [id]);

@@ -3,8 +3,8 @@
 
 use super::*;
 use crate::live::LiveTask;
+use holdfast_common::CheckpointId;
 use holdfast_common::config::Configuration;
-use holdfast_common::{AttemptId, CheckpointId, JobId};
 use holdfast_dataflow::connector::{
     Changelog, Committable, ConnectorError, ConnectorRegistry, Sink, SinkContext, SinkPace, SinkProperties,
     SinkWriter, Source, SourceContext, SourceProperties, SourceReader, SplitState,
@@ -87,10 +87,6 @@ impl Sink for AnyTable {
     }
 
     fn commit(&self, _: CheckpointId, _: &[Committable]) -> Result<(), ConnectorError> {
-        Ok(())
-    }
-
-    fn recover(&self, _: JobId, _: AttemptId, _: Option<CheckpointId>) -> Result<(), ConnectorError> {
         Ok(())
     }
 }

@@ -1,6 +1,7 @@
 //! Decides what a job's sinks commit or roll back in each phase, and handles the workers' responses.
 
 mod command;
+mod last_commit;
 mod lost_transactions;
 
 use super::failures::DetectedFailure;
@@ -15,9 +16,9 @@ use holdfast_common::limits::CANCEL_COMMIT_WAIT;
 use holdfast_common::{AttemptId, CheckpointId, Incarnation};
 use holdfast_machine::command::Command;
 use holdfast_machine::state::{Job, JobStatus};
-use holdfast_proto::control::TransactionLoss;
 use holdfast_proto::snapshot::SinkCommittables;
 use holdfast_storage::StorageError;
+pub(super) use last_commit::LastCommit;
 pub(super) use lost_transactions::{LostTransaction, LostTransactions};
 use std::collections::BTreeSet;
 
@@ -39,10 +40,12 @@ pub(super) struct CommitState {
     /// The newest commit that is done, and whose entry may still be on its way.
     done: Option<CommitTarget>,
     is_given_up: bool,
-    /// Why a transaction of a cancelled job is lost. `/problems` shows it for as long as the checkpoint is retained.
-    loss_after_cancel: Option<String>,
-    /// After the job's end, until when the sinks of a job that has failed under this leader are asked to remove its unfinished
-    /// output, and those of a cancelled job to commit its last checkpoint.
+    /// When `task` began, by the wall clock.
+    began_ms: u64,
+    /// Why a worker has last failed a commit, if none has succeeded since.
+    last_failure: Option<String>,
+    /// Until when the sinks of a job that has failed under this leader are asked to remove its unfinished output, even if the
+    /// log does not say that they owe it.
     tidy_until_ms: Option<u64>,
 }
 
@@ -68,17 +71,13 @@ impl CommitState {
 
     /// How often the commit under way has failed, and why the last time.
     pub(super) fn failures(&self) -> Option<(u32, String)> {
-        let loss = self.loss_after_cancel.as_deref().map(|reason| (1, reason));
-        let (tries, reason) = loss.or_else(|| self.task.as_ref()?.last_error())?;
+        let (tries, reason) = self.task.as_ref()?.last_error()?;
         Some((tries, reason.to_owned()))
     }
 
-    /// Whether a cancelled job's last checkpoint is yet to be committed. It is retained until then.
-    pub(super) fn is_owed_after_cancel(&self, job: &Job) -> bool {
-        job.status == JobStatus::Canceled
-            && self.tidy_until_ms.is_some()
-            && (!self.is_given_up || self.loss_after_cancel.is_some())
-            && job.latest_restorable().is_some_and(|c| !c.committed)
+    /// When the commit under way began, by the wall clock.
+    pub(super) fn began_ms(&self) -> Option<u64> {
+        self.task.as_ref().map(|_| self.began_ms)
     }
 
     /// The commit under way, if a worker's response is about its current slice.
@@ -133,10 +132,10 @@ fn wanted(ctx: &Ctx<'_>) -> Option<CommitTarget> {
         JobPhase::Running => uncommitted,
         // The checkpoint is in the log, so its output belongs to the result whatever became of the job.
         JobPhase::Ended if job.status == JobStatus::Failed => {
-            uncommitted.or(last.filter(|_| commit.tidy_until_ms.is_some()))
+            uncommitted.or(last.filter(|_| commit.tidy_until_ms.is_some() || last_commit::is_due(ctx)))
         }
-        // The cancellation has stopped waiting for the sinks, which may have committed a part.
-        JobPhase::Ended => last.filter(|_| commit.is_owed_after_cancel(job)),
+        // The cancellation or the stop has stopped waiting for the sinks, which may have committed a part.
+        JobPhase::Ended => last.filter(|_| last_commit::is_due(ctx)),
         _ => final_checkpoint(job).and(uncommitted),
     }
 }
@@ -174,6 +173,9 @@ impl JobPart for Commits {
             return;
         }
         let current = ctx.shared.commit.task.take().filter(|task| task.want == want);
+        if current.is_none() {
+            ctx.shared.commit.began_ms = ctx.now.wall_ms;
+        }
         let mut task = current.unwrap_or_else(|| self.new_task(ctx, want));
         if ctx.now.mono_ms >= self.deaths.wait_until_ms {
             self.poll(ctx, &mut task);
@@ -205,10 +207,7 @@ impl JobPart for Commits {
                 self.commit_early(ctx, *id)
             }
             JobEvent::ManifestRead(id, result) => manifest_read(ctx, *id, result.clone()),
-            JobEvent::OperationRestartsJob => {
-                commit.is_given_up = false;
-                commit.loss_after_cancel = None;
-            }
+            JobEvent::OperationRestartsJob => commit.is_given_up = false,
             JobEvent::AttemptEnded | JobEvent::Entered(JobPhase::Stopping) => {
                 commit.task = None;
                 commit.done = None;
@@ -307,8 +306,17 @@ impl Commits {
                 attempt,
                 checkpoint,
                 part,
+                replaced_sink_failure,
                 ..
-            } => self.slice_done(ctx, worker, (*attempt, *checkpoint, *part)),
+            } => {
+                let commit = (*attempt, *checkpoint, *part);
+                if let Some(failure) = replaced_sink_failure
+                    && ctx.shared.commit.task_of(commit).is_some()
+                {
+                    last_commit::abandon_replaced_sink(ctx, failure);
+                }
+                self.slice_done(ctx, worker, commit);
+            }
             FromWorker::CommitFailed {
                 attempt,
                 checkpoint,
@@ -327,16 +335,10 @@ impl Commits {
                     return;
                 };
                 task.failed(ctx.now.mono_ms, reason.clone());
+                ctx.shared.commit.last_failure = Some(reason.clone());
                 match LostTransaction::of(ctx.job, *checkpoint, *loss, reason) {
                     Some(lost) => ctx.emit(JobEvent::TransactionLost(lost)),
-                    None => {
-                        let is_cancelled =
-                            matches!(ctx.job.status, JobStatus::Cancelling | JobStatus::Canceled);
-                        if is_cancelled && *loss != TransactionLoss::None {
-                            ctx.shared.commit.loss_after_cancel = Some(reason.clone());
-                        }
-                        commit_failed(ctx, *checkpoint, (!retryable).then_some(worker));
-                    }
+                    None => commit_failed(ctx, *checkpoint, (!retryable).then_some(worker)),
                 }
             }
             _ => {}
@@ -357,6 +359,7 @@ impl Commits {
                 ctx.shared.commit.is_given_up = true;
             } else {
                 ctx.shared.commit.done = Some(want);
+                ctx.shared.commit.last_failure = None;
                 self.record(ctx, want);
             }
         }
@@ -378,22 +381,14 @@ impl Commits {
     }
 }
 
-/// Gives up the commit of an ended job when its time is over, or its manifest is corrupt.
+/// Ends the unrecorded clean-up of a failed job when its time is over, and any commit of an ended job whose manifest is corrupt.
 fn expire_after_end(ctx: &mut Ctx<'_>) {
-    let (job, now) = (ctx.job, ctx.now);
+    let now_ms = ctx.now.mono_ms;
     let commit = &mut ctx.shared.commit;
-    let was_owed = commit.is_owed_after_cancel(job);
-    commit.tidy_until_ms.take_if(|until_ms| now.mono_ms >= *until_ms);
-    if job.status == JobStatus::Canceled {
-        let uncommitted = job.latest_restorable().filter(|c| !c.committed);
-        let wall_ms = uncommitted.and(ctx.state.late_commit_until_ms(job, now.wall_ms));
-        commit.tidy_until_ms = wall_ms.map(|until_ms| now.mono_ms.saturating_add(until_ms - now.wall_ms));
-    }
-    let is_too_late = was_owed && !commit.is_owed_after_cancel(job);
-    commit.is_given_up |= ctx.shared.failures.take_corruption().is_some();
-    if is_too_late {
-        let text = "the commit of the cancelled job's last checkpoint is given up; a part of its output may be committed";
-        ctx.log(LogLevel::Error, text);
+    commit.tidy_until_ms.take_if(|until_ms| now_ms >= *until_ms);
+    if ctx.shared.failures.take_corruption().is_some() {
+        commit.is_given_up = true;
+        commit.last_failure = Some("the job's last checkpoint is corrupt".to_owned());
     }
 }
 

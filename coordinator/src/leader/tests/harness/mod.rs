@@ -111,6 +111,7 @@ impl LeaderHarness {
             description: Default::default(),
             has_fixed_parallelism: false,
             commits_offsets: false,
+            commits_output: true,
             needs_initial_checkpoint: false,
             needs_newest_positions: false,
             fingerprint: FINGERPRINT.to_owned(),

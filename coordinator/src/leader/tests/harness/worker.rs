@@ -343,6 +343,7 @@ impl LeaderHarness {
                     attempt: AttemptId(m.attempt),
                     checkpoint: CheckpointId(m.checkpoint),
                     part,
+                    replaced_sink_failure: None,
                 });
             }
             _ => {}

@@ -5,8 +5,8 @@ use crate::testing::tables::TextTables;
 use arrow::array::{ArrayRef, Int64Array};
 use arrow::datatypes::SchemaRef;
 use arrow::record_batch::RecordBatch;
+use holdfast_common::CheckpointId;
 use holdfast_common::clock::{Clock, Random};
-use holdfast_common::{AttemptId, CheckpointId, JobId};
 use holdfast_dataflow::buffer_limit::BufferLimit;
 use holdfast_dataflow::connector::*;
 use holdfast_dataflow::descriptor::ConnectorDescriptor;
@@ -249,10 +249,6 @@ impl Sink for SlowTable {
     }
 
     fn commit(&self, _: CheckpointId, _: &[Committable]) -> Result<(), ConnectorError> {
-        Ok(())
-    }
-
-    fn recover(&self, _: JobId, _: AttemptId, _: Option<CheckpointId>) -> Result<(), ConnectorError> {
         Ok(())
     }
 }
