@@ -182,6 +182,15 @@ fn an_event_that_would_remove_other_rows_fails_the_job() {
 }
 
 #[test]
+fn shards_that_differ_only_by_their_server_are_two_tables() {
+    let on = |server: &str, line: &str| line.replace(r#""db":"#, &format!(r#""name":"{server}","db":"#));
+    let (row, event) = (on("east", &insert(1, "a")), on("west", TRUNCATE));
+    let input = Input::new("debezium-json", ResnapshotEffect::Differences, &[&*row, &*event]);
+    let seen = read(&mut *input.reader(Vec::new()));
+    assert!(seen.contains("both east.shop.a and west.shop.a"), "{seen}");
+}
+
+#[test]
 fn a_restart_remembers_the_tables_that_were_read() {
     let lines = [&*insert(1, "b"), TRUNCATE];
     let input = Input::new("debezium-json", ResnapshotEffect::Differences, &lines);

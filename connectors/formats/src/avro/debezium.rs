@@ -162,7 +162,7 @@ fn text_at(column: &ColumnBuilder, row: usize) -> &[u8] {
 fn table_of(envelopes: &RowBatchBuilder, row: usize) -> TableName<'_> {
     match &envelopes.columns[SOURCE].values {
         ColumnValues::Nested(source) => std::array::from_fn(|index| text_at(&source.columns[index], row)),
-        _ => [b""; 3],
+        _ => Default::default(),
     }
 }
 

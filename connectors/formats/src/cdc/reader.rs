@@ -214,7 +214,7 @@ impl EnvelopeReader {
         self.options.truncates.as_ref().filter(|rule| rule.is_enabled())?;
         if self.options.envelope.dialect != CdcDialect::Debezium {
             let [database, table] = ["database", "table"].map(|name| text_of(self.field(parts, name)));
-            self.options.truncates.as_mut()?.note([database, b"", table]);
+            self.options.truncates.as_mut()?.note([b"", database, b"", table]);
         } else if let Some(source) = object(parts[SOURCE]) {
             self.options.truncates.as_mut()?.note_source(source);
         }

@@ -7,11 +7,11 @@ use holdfast_dataflow::truncate_events::TruncateEvents;
 use memchr::memmem::Finder;
 use std::sync::Arc;
 
-/// The fields of Debezium's `source` that name a table.
-pub(crate) const SOURCE_FIELDS: [&str; 3] = ["db", "schema", "table"];
+/// The fields of Debezium's `source` that name a table. `name` is the server's, by which alone shards often differ.
+pub(crate) const SOURCE_FIELDS: [&str; 4] = ["name", "db", "schema", "table"];
 
-/// The database, the schema and the table of a message. Those that it does not name are empty.
-pub(crate) type TableName<'m> = [&'m [u8]; 3];
+/// The server, the database, the schema and the table of a message. Those that it does not name are empty.
+pub(crate) type TableName<'m> = [&'m [u8]; SOURCE_FIELDS.len()];
 
 /// Whether an operation code is that of a truncate event: Debezium's, GoldenGate's or Canal's.
 pub(crate) fn is_truncate(op_code: &[u8]) -> bool {
@@ -30,7 +30,7 @@ pub(crate) fn text_of(value: JsonValue<'_>) -> &[u8] {
 #[derive(Debug, Clone)]
 pub(crate) struct TruncateRule {
     events: Arc<TruncateEvents>,
-    last: [Vec<u8>; 3],
+    last: [Vec<u8>; SOURCE_FIELDS.len()],
     /// The members of `source` that name the last table. Searching for them is quicker than parsing that object.
     last_members: Vec<Finder<'static>>,
     /// Then no further name matters.
@@ -76,7 +76,7 @@ impl TruncateRule {
         if self.has_several_tables || (!self.last_members.is_empty() && self.last_members.iter().all(has)) {
             return;
         }
-        let mut name: TableName<'_> = [b""; 3];
+        let mut name: TableName<'_> = Default::default();
         for (field, value) in members(source) {
             if let Some(index) = SOURCE_FIELDS.iter().position(|known| *known.as_bytes() == *field) {
                 name[index] = text_of(value);
