@@ -12,6 +12,7 @@ use arrow::datatypes::{DataType, Field};
 use datafusion_common::tree_node::{Transformed, TreeNode, TreeNodeRecursion};
 use datafusion_common::{Column, ScalarValue};
 use datafusion_expr::{Expr, LogicalPlan, lit};
+use holdfast_common::features::FAILED_ROWS;
 use holdfast_functions::BoundFunction;
 use holdfast_functions::aggregate::grouping::{self, UNRESOLVED};
 use holdfast_functions::typing::{self, nested};
@@ -25,6 +26,8 @@ const SETS_MAX: usize = 4096;
 /// The columns with the numbers of all sets, and with that of a row's.
 const SETS: &str = "$sets";
 const SET: &str = "$set";
+/// What the columns of computed keys begin with.
+const KEY: &str = "$key";
 
 /// What a query groups by.
 pub(super) struct Grouping {
@@ -130,15 +133,25 @@ impl Grouping {
         }
         let mut keys = self.keys.clone();
         if self.sets.len() > 1 {
-            input = self.repeated(input, pos, level)?;
+            let mut computed = Vec::new();
             for (index, key) in keys.iter_mut().enumerate() {
                 let having = (0..).zip(&self.sets).filter(|(_, set)| set.contains(&index));
                 let having: Vec<Expr> = having.map(|(number, _): (i32, _)| lit(number)).collect();
                 if having.len() < self.sets.len() {
+                    // A row whose key fails must be left out of the sets without that key too, or the totals would count it.
+                    if level.reached(FAILED_ROWS)
+                        && key.expr.try_as_col().is_none()
+                        && !key.expr.contains_outer()
+                    {
+                        let name = format!("{KEY}{index}");
+                        let column = Expr::Column(Column::new_unqualified(name.as_str()));
+                        computed.push(std::mem::replace(&mut key.expr, column).alias(name));
+                    }
                     let is_key = Typed::new(set_number().in_list(having, false), DataType::Boolean, pos);
                     *key = typing::case(vec![is_key], vec![key.clone()], None, key.pos, level)?;
                 }
             }
+            input = self.repeated(input, computed, pos, level)?;
             keys.push(Typed::new(set_number(), DataType::Int32, pos));
         }
         for output in &mut outputs {
@@ -147,13 +160,20 @@ impl Grouping {
         aggregate::aggregate(input, keys, outputs, ttl_ms, pos, level)
     }
 
-    /// Each row once for each set.
-    fn repeated(&self, input: LogicalPlan, pos: Pos, level: PlanLevel) -> Result<LogicalPlan> {
+    /// Each row once for each set, with the further columns `computed`.
+    fn repeated(
+        &self,
+        input: LogicalPlan,
+        mut computed: Vec<Expr>,
+        pos: Pos,
+        level: PlanLevel,
+    ) -> Result<LogicalPlan> {
         let numbers = (0..)
             .zip(&self.sets)
             .map(|(number, _)| Typed::literal(ScalarValue::Int32(Some(number)), pos));
         let numbers = nested::array(numbers.collect(), pos, level)?.expr.alias(SETS);
-        let input = correlation::with_columns(input, vec![numbers], pos)?;
+        computed.push(numbers);
+        let input = correlation::with_columns(input, computed, pos)?;
 
         let number = (None, Arc::new(Field::new(SET, DataType::Int32, true)));
         LogicalUnnest::new(input, SETS, vec![number], pos)

@@ -54,6 +54,7 @@ fn a_failed_expression_makes_a_dead_letter_wherever_the_plan_has_put_it() {
         ("SELECT CAST(s AS INT) FROM t WHERE k > 2", "30, 50", "#4"),
         ("SELECT SUM(CAST(s AS INT)) FROM t", "90", "#2 #4"),
         ("SELECT COUNT(*) FROM t GROUP BY CAST(s AS INT) > 10", "1, 2", "#2 #4"),
+        ("SELECT COUNT(*) FROM t GROUP BY ROLLUP (CAST(s AS INT) > 10)", "1, 2, 3", "#2 #4"),
         ("SELECT CAST(s AS INT) FROM t UNION ALL SELECT k FROM t WHERE k = 2", "10, 2, 30, 50", "? ?"),
         ("SELECT t.k FROM t JOIN u ON t.k = u.k WHERE CAST(s AS INT) > n", "1, 3", "?"),
         (
