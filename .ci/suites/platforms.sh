@@ -21,6 +21,7 @@ slice() {
 soak() {
     local seed=$((turn * 100)) store workloads
     step "platforms: all tests" ignored_e2e stores::
+    step "platforms: broken resources and DataNodes" faults resources --hdfs --seed "$seed" --runs 2
     for store in hdfs azure; do
         for workloads in eos,catalogue bank,files; do
             step "platforms: $workloads on $store" faults platform --store "$store" --workloads "$workloads" \

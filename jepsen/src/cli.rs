@@ -7,7 +7,9 @@ use crate::kafka::campaign::Campaign;
 use crate::plan::generate::{self, PlanOptions};
 use crate::plan::{self, Plan, StateBackend, shrink};
 use crate::runner::{Outcome, Runner};
-use crate::{administer, judge, mutants, objd, platform, report, sinks, slow, stateful, sweep, workload};
+use crate::{
+    administer, judge, mutants, objd, platform, report, resources, sinks, slow, stateful, sweep, workload,
+};
 use anyhow::{Context, Result, bail, ensure};
 use clap::{Args, Parser, Subcommand};
 use std::net::SocketAddr;
@@ -53,6 +55,13 @@ enum Command {
     Slow {
         #[command(flatten)]
         campaign: slow::Campaign,
+        #[command(flatten)]
+        location: RunLocation,
+    },
+    /// Makes one resource of one process after the other fail, hang or vanish, and checks that jobs commit meanwhile.
+    Resources {
+        #[command(flatten)]
+        campaign: resources::Campaign,
         #[command(flatten)]
         location: RunLocation,
     },
@@ -233,6 +242,13 @@ pub fn main() -> ExitCode {
 }
 
 fn dispatch(command: Command) -> Result<Verdict> {
+    if !matches!(
+        command,
+        Command::Clean { .. } | Command::Objd(_) | Command::Client { .. }
+    ) {
+        // A process that may not do this mounts nothing, and the preflight reports that.
+        let _ = crate::env::isolate_mounts();
+    }
     match command {
         Command::Run(args) => run(&args),
         Command::Kafka { campaign, location } => {
@@ -248,6 +264,10 @@ fn dispatch(command: Command) -> Result<Verdict> {
             finish(&runner, &campaign.run(&runner)?)
         }
         Command::Slow { campaign, location } => {
+            let runner = Runner::new(&location.dir)?;
+            finish(&runner, &campaign.run(&runner)?)
+        }
+        Command::Resources { campaign, location } => {
             let runner = Runner::new(&location.dir)?;
             finish(&runner, &campaign.run(&runner)?)
         }

@@ -427,6 +427,18 @@ impl RunContext {
         last.is_some_and(|e| e.t >= since)
     }
 
+    /// Looks at the events so far, in the order of their arrival. Nothing can be recorded meanwhile.
+    pub fn read_history<T>(&self, read: impl FnOnce(&[Event]) -> T) -> T {
+        read(
+            &self
+                .inner
+                .history
+                .lock()
+                .unwrap_or_else(PoisonError::into_inner)
+                .events,
+        )
+    }
+
     /// Kafka's tools, if the run has brokers.
     #[must_use]
     pub fn kafka(&self) -> Option<&Toolbox> {

@@ -19,6 +19,7 @@ pub mod objd;
 pub mod plan;
 pub mod platform;
 pub mod report;
+mod resources;
 pub mod runner;
 pub mod seed;
 mod sinks;

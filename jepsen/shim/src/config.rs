@@ -47,6 +47,7 @@ pub(crate) struct Config {
     pub(crate) enospc_after: Option<u64>,
     pub(crate) fsync_delay_us: u64,
     pub(crate) fsync_delay_file: Option<CString>,
+    pub(crate) resource_file: Option<CString>,
     pub(crate) log: Option<CString>,
     pub(crate) count: Option<CString>,
 }
@@ -92,6 +93,7 @@ fn read() -> Result<(), String> {
         enospc_after: number("SHIM_ENOSPC_AFTER")?,
         fsync_delay_us: number("SHIM_FSYNC_DELAY_US")?.unwrap_or(0),
         fsync_delay_file: path("SHIM_FSYNC_DELAY_FILE")?,
+        resource_file: path("SHIM_RESOURCE_FILE")?,
         log: path("SHIM_LOG")?,
         count: path("SHIM_COUNT")?,
     };

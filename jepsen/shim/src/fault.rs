@@ -100,7 +100,7 @@ pub(crate) fn room(config: &Config, bytes: usize) -> usize {
     fits as usize
 }
 
-fn log(config: &Config, line: &str) {
+pub(crate) fn log(config: &Config, line: &str) {
     if let Some(path) = &config.log {
         sys::append_line(path, line);
     }

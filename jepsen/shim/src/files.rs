@@ -7,6 +7,7 @@
 use crate::config::{self, Op};
 use crate::fault::{self, Verdict};
 use crate::paths;
+use crate::resource::{self, with_path};
 use crate::sys::{self, call};
 use libc::{c_char, c_int, c_uint, c_void, iovec, mode_t, off_t, size_t, ssize_t};
 
@@ -29,6 +30,9 @@ unsafe fn on_path(op: Op, what: &str, dir_fd: c_int, path: *const c_char) -> Opt
 
 /// The same on a descriptor.
 fn on_fd(op: Op, what: &str, fd: c_int) -> Option<c_int> {
+    if resource::fails_on_fd(what, fd) {
+        return Some(-1);
+    }
     let config = config::get().filter(|_| paths::is_watched(fd))?;
     match fault::before(config, op, what) {
         Verdict::Go => None,
@@ -77,6 +81,15 @@ fn on_write(what: &str, fd: c_int, bytes: usize) -> Allowed {
 }
 
 fn write_at_most(what: &str, fd: c_int, bytes: usize, write: impl FnOnce(usize) -> ssize_t) -> ssize_t {
+    if let Some(code) = resource::log_error(fd) {
+        // The process is told that the line is lost. The harness still gets it, since its checkers read the log.
+        write(bytes);
+        sys::set_errno(code);
+        return -1;
+    }
+    if resource::fails_on_fd(what, fd) {
+        return -1;
+    }
     match on_write(what, fd, bytes) {
         Allowed::Fails => -1,
         Allowed::Bytes { count, then_kill } => {
@@ -118,7 +131,11 @@ unsafe fn open_any(what: &str, dir_fd: c_int, path: *const c_char, flags: c_int,
     if let Some(result) = unsafe { on_path(Op::Open, what, dir_fd, path) } {
         return result;
     }
-    let fd = call!(libc::SYS_openat, dir_fd, path, flags, c_uint::from(mode as u16)) as c_int;
+    let open = |path: *const c_char| {
+        call!(libc::SYS_openat, dir_fd, path, flags, c_uint::from(mode as u16)) as c_int
+    };
+    // SAFETY: see the module.
+    let fd = unsafe { with_path(what, dir_fd, path, open) };
     if fd >= 0 {
         // SAFETY: see the module.
         let watched = config::get().is_some_and(|config| unsafe { paths::is_below(config, dir_fd, path) });
@@ -258,7 +275,15 @@ unsafe fn rename_any(
 ) -> c_int {
     // SAFETY: see the module. What lands below the directory counts, as what leaves it.
     let refused = unsafe { on_path(Op::Rename, what, to_fd, to) };
-    refused.unwrap_or_else(|| call!(libc::SYS_renameat2, from_fd, from, to_fd, to, flags) as c_int)
+    let rename = |from: *const c_char, to: *const c_char| {
+        call!(libc::SYS_renameat2, from_fd, from, to_fd, to, flags) as c_int
+    };
+    // SAFETY: see the module.
+    refused.unwrap_or_else(|| unsafe {
+        with_path(what, from_fd, from, |from| {
+            with_path(what, to_fd, to, |to| rename(from, to))
+        })
+    })
 }
 
 #[unsafe(no_mangle)]
@@ -284,12 +309,12 @@ unsafe extern "C" fn renameat2(
 
 #[unsafe(no_mangle)]
 unsafe extern "C" fn unlink(path: *const c_char) -> c_int {
-    let refused = unsafe { on_path(Op::Rename, "unlink", libc::AT_FDCWD, path) };
-    refused.unwrap_or_else(|| call!(libc::SYS_unlinkat, libc::AT_FDCWD, path, 0) as c_int)
+    unsafe { unlinkat(libc::AT_FDCWD, path, 0) }
 }
 
 #[unsafe(no_mangle)]
 unsafe extern "C" fn unlinkat(dir_fd: c_int, path: *const c_char, flags: c_int) -> c_int {
-    let refused = unsafe { on_path(Op::Rename, "unlinkat", dir_fd, path) };
-    refused.unwrap_or_else(|| call!(libc::SYS_unlinkat, dir_fd, path, flags) as c_int)
+    let refused = unsafe { on_path(Op::Rename, "unlink", dir_fd, path) };
+    let unlink = |path: *const c_char| call!(libc::SYS_unlinkat, dir_fd, path, flags) as c_int;
+    refused.unwrap_or_else(|| unsafe { with_path("unlink", dir_fd, path, unlink) })
 }

@@ -11,6 +11,8 @@
 //! - `SHIM_FSYNC_DELAY_US`: microseconds that every sync takes longer.
 //! - `SHIM_FSYNC_DELAY_FILE`: a file with such a number as text, which may change at any time, also during a sync. Without the
 //!   file, no sync is delayed.
+//! - `SHIM_RESOURCE_FILE`: a file of three lines that may come and go at any time: `fail`, `hang` or `vanish`; a directory
+//!   below `SHIM_DIR`, or `log` for the standard output and error; and the directory that shows in the place of a vanished one.
 //! - `SHIM_CLOCK_FILE`: a file of two native 64-bit integers, mapped, so that a change shows at once: nanoseconds added
 //!   to `CLOCK_REALTIME`, and its drift in parts per million since the process started. `CLOCK_MONOTONIC` is never
 //!   touched. Works without `SHIM_DIR`.
@@ -35,4 +37,6 @@ mod config;
 mod fault;
 mod files;
 mod paths;
+mod resource;
 mod sys;
+mod uncounted;

@@ -33,39 +33,35 @@ pub(crate) unsafe fn is_below(config: &Config, dir_fd: c_int, path: *const c_cha
     }
     // SAFETY: by the contract above.
     let path = unsafe { CStr::from_ptr(path) }.to_bytes();
-    if path.starts_with(b"/") {
-        return below(config, path);
-    }
-    let base: &CStr = c"/proc/self/cwd";
-    let base = if dir_fd == libc::AT_FDCWD {
-        base.to_owned()
-    } else {
-        match std::ffi::CString::new(format!("/proc/self/fd/{dir_fd}")) {
-            Ok(base) => base,
-            Err(_) => return false,
-        }
+    absolute(dir_fd, path).is_some_and(|whole| rest_below(&config.dir, &whole).is_some())
+}
+
+/// The path of an open file, or of the working directory for `AT_FDCWD`.
+pub(crate) fn of_fd(fd: c_int) -> Option<Vec<u8>> {
+    let link = match fd {
+        libc::AT_FDCWD => c"/proc/self/cwd".to_owned(),
+        _ => std::ffi::CString::new(format!("/proc/self/fd/{fd}")).ok()?,
     };
     let mut buffer = [0_u8; libc::PATH_MAX as usize];
     let length = call!(
         libc::SYS_readlinkat,
         libc::AT_FDCWD,
-        base.as_ptr(),
+        link.as_ptr(),
         buffer.as_mut_ptr().cast::<c_void>(),
         buffer.len()
     );
-    let Some(base) = usize::try_from(length)
-        .ok()
-        .and_then(|length| buffer.get(..length))
-    else {
-        return false;
-    };
-    below(config, &[base, b"/", path].concat())
+    Some(buffer.get(..usize::try_from(length).ok()?)?.to_vec())
 }
 
 /// By the path's text, without `.` and with `..` followed back.
-fn below(config: &Config, path: &[u8]) -> bool {
+pub(crate) fn absolute(dir_fd: c_int, path: &[u8]) -> Option<Vec<u8>> {
+    let base = match path.starts_with(b"/") {
+        true => Vec::new(),
+        false => of_fd(dir_fd)?,
+    };
+    let is_slash = |byte: &u8| *byte == b'/';
     let mut parts: Vec<&[u8]> = Vec::new();
-    for part in path.split(|byte| *byte == b'/') {
+    for part in base.split(is_slash).chain(path.split(is_slash)) {
         match part {
             b"" | b"." => {}
             b".." => drop(parts.pop()),
@@ -77,7 +73,11 @@ fn below(config: &Config, path: &[u8]) -> bool {
         whole.push(b'/');
         whole.extend_from_slice(part);
     }
-    whole
-        .strip_prefix(config.dir.as_slice())
-        .is_some_and(|rest| rest.is_empty() || rest.starts_with(b"/"))
+    Some(whole)
+}
+
+/// What follows `dir` in an absolute path, if that is below `dir` or is it.
+pub(crate) fn rest_below<'p>(dir: &[u8], whole: &'p [u8]) -> Option<&'p [u8]> {
+    let rest = whole.strip_prefix(dir)?;
+    (rest.is_empty() || rest.starts_with(b"/")).then_some(rest)
 }

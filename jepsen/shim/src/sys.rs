@@ -65,10 +65,10 @@ pub(crate) fn write(fd: c_int, bytes: &[u8]) -> isize {
     call!(libc::SYS_write, fd, bytes.as_ptr().cast::<c_void>(), bytes.len()) as isize
 }
 
-/// The number that a small file holds as text.
-pub(crate) fn read_number(path: &CStr) -> Option<u64> {
+/// The content of a small file.
+pub(crate) fn read_small(path: &CStr) -> Option<Vec<u8>> {
     let fd = open(path, libc::O_RDONLY).ok()?;
-    let mut buffer = [0_u8; 24];
+    let mut buffer = [0_u8; 1024];
     let length = call!(
         libc::SYS_read,
         fd,
@@ -76,8 +76,12 @@ pub(crate) fn read_number(path: &CStr) -> Option<u64> {
         buffer.len()
     );
     close(fd);
-    let text = buffer.get(..usize::try_from(length).ok()?)?;
-    std::str::from_utf8(text).ok()?.parse().ok()
+    Some(buffer.get(..usize::try_from(length).ok()?)?.to_vec())
+}
+
+/// The number that a small file holds as text.
+pub(crate) fn read_number(path: &CStr) -> Option<u64> {
+    std::str::from_utf8(&read_small(path)?).ok()?.parse().ok()
 }
 
 /// Appends a line to a file.

@@ -28,6 +28,7 @@
 //! - `kafka`: see [`crate::check::kafka`]
 //! - the stateful workloads: see [`crate::check::results`] and [`crate::check::backend`]
 //! - `sinks`, `changing-lookups`: see [`crate::check::sinks`]
+//! - `resources`: see [`crate::check::resources`]
 //! - `operations`: see [`crate::check::operations`]
 //! - `administrator`: see [`crate::check::administrator`]
 //! - `zookeeper`: see [`crate::check::zookeeper`]
@@ -41,7 +42,7 @@
 //!   what became of an attempt's tasks: `what`, `worker` (the process), `epoch`, `job`, `attempt`, `checkpoint` (see
 //!   [`crate::check::receivers`])
 //! - `harness`: `points`: of a run with armed crash points: `fired`, how many
-//! - `machine`: [`STALL`]: the machine's own disk or processors stalled: `until`
+//! - `machine`: [`STALL`]: the machine's own disk or processors stalled: `until`; [`LAG`]: the same for any delay
 
 use crate::history::{Event, Kind, Nanos};
 use serde_json::Value;
@@ -49,6 +50,8 @@ use std::collections::BTreeMap;
 
 /// The machine stalled, from the event's time `until` a later one.
 pub const STALL: &str = "stall";
+/// The machine was late, however little, from the event's time `until` a later one.
+pub const LAG: &str = "lag";
 /// A job that was submitted and never accepted, although everything was healed.
 pub const UNACCEPTED: &str = "unaccepted";
 /// A job that was cancelled and never ended, although everything was healed: `job`.

@@ -27,6 +27,7 @@ pub mod operations;
 pub mod ops;
 pub mod receivers;
 pub mod register;
+pub mod resources;
 pub mod results;
 pub mod service;
 pub mod sinks;

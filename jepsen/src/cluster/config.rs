@@ -122,7 +122,7 @@ pub fn yaml(env: &Env, swarm: &Swarm, place: &NodeAddresses, ids: &Ids, relayed:
                 env.data_dir(&place.name).display().to_string(),
             );
             // A job must not move long after a fault has healed. Earlier releases reject the key.
-            if !swarm.slow && std::env::var_os(crate::runner::OTHER_BINARY).is_none() {
+            if !swarm.keeps_blocks() && std::env::var_os(crate::runner::OTHER_BINARY).is_none() {
                 set("cluster.resource-blocklist.item.timeout", "3 s".into());
             }
             // Network faults need rows that cross workers. Earlier releases always spread, and the first rejects the key.

@@ -5,14 +5,14 @@ mod fences;
 mod process;
 mod watch;
 
-pub use process::{Start, clock_file, sync_delay_file};
+pub use process::{Start, clock_file, resource_file, sync_delay_file};
 
 use crate::check::events::note;
 use crate::context::RunContext;
 use crate::env::{Env, Net, NodeAddresses, OBJECTS, Role};
 use crate::history::Nanos;
 use crate::http::{HttpRequest, send_blocking};
-use crate::plan::Plan;
+use crate::plan::{Plan, Swarm};
 use crate::runner::inject;
 use anyhow::{Context, Result, bail};
 use nix::sys::signal::Signal;
@@ -147,7 +147,7 @@ impl Cluster {
                 )?;
             }
         }
-        cluster.watch()?;
+        cluster.watch(swarm)?;
         if let Some(Net::Relays(_)) = cluster.env().net() {
             cluster.go_through_relays(setup)?;
         }
@@ -175,9 +175,9 @@ impl Cluster {
         Ok(())
     }
 
-    fn watch(&self) -> Result<()> {
+    fn watch(&self, swarm: &Swarm) -> Result<()> {
         let mut threads = self.threads.lock().unwrap_or_else(PoisonError::into_inner);
-        threads.extend(watch::start(&self.shared)?);
+        threads.extend(watch::start(&self.shared, swarm)?);
         Ok(())
     }
 

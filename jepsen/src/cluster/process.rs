@@ -5,7 +5,7 @@ use crate::check::events::note;
 use crate::context::RunContext;
 use crate::env::{Env, NodeAddresses, Role, netns};
 use crate::history::Event;
-use crate::plan::{Fault, Swarm};
+use crate::plan::{Fault, Step, Swarm};
 use crate::platform::Servers;
 use crate::runner::inject;
 use anyhow::{Context, Result, bail, ensure};
@@ -113,23 +113,22 @@ impl Node {
             }
         };
         // A clock can only be moved in a process that was started with the library.
-        let clocks = setup
-            .plan
-            .steps
-            .iter()
-            .any(|step| matches!(step.fault, Fault::Clock { .. }));
+        let is_of_clock = |step: &Step| matches!(step.fault, Fault::Clock { .. });
+        let clocks = setup.plan.swarm.breaks_resources || setup.plan.steps.iter().any(is_of_clock);
         if let (true, Some(shim), true) = (clocks, setup.shim, place.role != Role::Objects) {
             let clock = clock_file(env, &place.name);
             std::fs::write(&clock, [0u8; 16])?;
             environment.insert("LD_PRELOAD".into(), shim.display().to_string());
             environment.insert("SHIM_CLOCK_FILE".into(), clock.display().to_string());
         }
-        if let (true, Some(shim), true) = (setup.plan.swarm.slow, setup.shim, place.role != Role::Objects) {
+        let disks = setup.plan.swarm.slow || setup.plan.swarm.breaks_resources;
+        if let (true, Some(shim), true) = (disks, setup.shim, place.role != Role::Objects) {
             let paths = [
                 ("LD_PRELOAD", shim.to_owned()),
                 ("SHIM_DIR", env.work_dir().to_owned()),
                 ("SHIM_LOG", setup.logs.join(format!("{}.shim", place.name))),
                 ("SHIM_FSYNC_DELAY_FILE", sync_delay_file(env, &place.name)),
+                ("SHIM_RESOURCE_FILE", resource_file(env, &place.name)),
             ];
             environment.extend(paths.map(|(name, path)| (name.to_owned(), path.display().to_string())));
         }
@@ -383,6 +382,12 @@ pub fn clock_file(env: &Env, name: &str) -> PathBuf {
 #[must_use]
 pub fn sync_delay_file(env: &Env, name: &str) -> PathBuf {
     env.work_dir().join(format!("sync-delay-{name}"))
+}
+
+/// The file by which one of a process's directories is broken, or its log.
+#[must_use]
+pub fn resource_file(env: &Env, name: &str) -> PathBuf {
+    env.work_dir().join(format!("resource-{name}"))
 }
 
 #[cfg(test)]

@@ -6,6 +6,7 @@ use crate::check::crash::is_alarming;
 use crate::check::events::note;
 use crate::env::{Role, netns};
 use crate::http::{HttpRequest, send_blocking};
+use crate::plan::Swarm;
 use anyhow::Result;
 use nix::sched::{CloneFlags, setns};
 use serde_json::Value;
@@ -22,6 +23,8 @@ use std::time::{Duration, Instant};
 const LOOK: Duration = Duration::from_millis(10);
 /// How often a coordinator is asked.
 const ASK: Duration = Duration::from_millis(50);
+/// So many times less often where clusters run side by side.
+const SELDOM: u32 = 8;
 /// How long an answer may take.
 const ANSWER: Duration = Duration::from_millis(300);
 /// After how long a process that ended by itself is started again, as a service manager does.
@@ -29,11 +32,12 @@ const AGAIN: Duration = Duration::from_millis(300);
 /// Log lines that are recorded of one node at a time at most; panics and what workers accept are never left out.
 const LINES_MAX: usize = 2_000;
 
-pub(super) fn start(shared: &Arc<Shared>) -> Result<Vec<JoinHandle<()>>> {
+pub(super) fn start(shared: &Arc<Shared>, swarm: &Swarm) -> Result<Vec<JoinHandle<()>>> {
+    let factor = if swarm.breaks_resources { SELDOM } else { 1 };
     let mut threads = Vec::new();
     let own = Arc::clone(shared);
     let name = std::thread::Builder::new().name("watch".into());
-    threads.push(name.spawn(move || processes(&own))?);
+    threads.push(name.spawn(move || processes(&own, LOOK * factor))?);
     for place in shared.env.places().iter().filter(|p| p.role == Role::Coordinator) {
         let (own, place) = (Arc::clone(shared), place.clone());
         let name = std::thread::Builder::new().name(format!("ask-{}", place.name));
@@ -46,13 +50,13 @@ pub(super) fn start(shared: &Arc<Shared>) -> Result<Vec<JoinHandle<()>>> {
                 eprintln!("jepsen: {}: {error}", place.name);
                 return;
             }
-            ask(&own, &place.name, place.rest);
+            ask(&own, &place.name, place.rest, ASK * factor);
         })?);
     }
     Ok(threads)
 }
 
-fn processes(shared: &Shared) {
+fn processes(shared: &Shared, period: Duration) {
     while !shared.stop.load(Ordering::Relaxed) {
         for node in shared.nodes.values() {
             let mut node = node.lock().unwrap_or_else(PoisonError::into_inner);
@@ -68,7 +72,7 @@ fn processes(shared: &Shared) {
             }
             hear(shared, node);
         }
-        std::thread::sleep(LOOK);
+        std::thread::sleep(period);
     }
     // Their last words.
     for node in shared.nodes.values() {
@@ -128,10 +132,10 @@ fn is_worth_recording(line: &str) -> bool {
     WORDS.iter().any(|word| line.contains(word))
 }
 
-fn ask(shared: &Shared, name: &str, rest: SocketAddr) {
+fn ask(shared: &Shared, name: &str, rest: SocketAddr, period: Duration) {
     let mut known = (0, None, String::new());
     while !shared.stop.load(Ordering::Relaxed) {
-        std::thread::sleep(ASK);
+        std::thread::sleep(period);
         let Ok((200, body)) = send_blocking(rest, &HttpRequest::get("/v1/cluster?stale=true"), ANSWER) else {
             continue;
         };

@@ -12,7 +12,12 @@ use std::time::Duration;
 /// The mounts below a directory, deepest first.
 #[must_use]
 pub fn mounts_below(dir: &Path) -> Vec<PathBuf> {
-    let text = std::fs::read_to_string("/proc/mounts").unwrap_or_default();
+    mounts_of("self", dir)
+}
+
+/// The same as a process sees them.
+fn mounts_of(process: &str, dir: &Path) -> Vec<PathBuf> {
+    let text = std::fs::read_to_string(format!("/proc/{process}/mounts")).unwrap_or_default();
     let mut found: Vec<PathBuf> = text
         .lines()
         .filter_map(|line| line.split(' ').nth(1))
@@ -70,9 +75,13 @@ pub fn remove(tag: &str) {
     }
     let work_dir = std::env::temp_dir().join(tag);
     // A process that waits for a frozen file system cannot be killed, and the harness that would have thawed it is gone.
-    for mount in mounts_below(&work_dir) {
-        if let Ok(dir) = File::open(&mount) {
-            let _ = sys::thaw(&dir);
+    // Its mounts are visible only in its own namespace, which its nodes keep alive.
+    let nodes = cgroup::processes_of(tag).into_iter().map(|pid| pid.to_string());
+    for process in nodes.chain(["self".to_owned()]) {
+        for mount in mounts_of(&process, &work_dir) {
+            if let Ok(dir) = File::open(format!("/proc/{process}/root{}", mount.display())) {
+                let _ = sys::thaw(&dir);
+            }
         }
     }
     // Frozen processes cannot be killed.

@@ -22,12 +22,15 @@ use cgroup::Cgroup;
 use disk::Disk;
 use links::Rule;
 use netns::Port;
+use nix::mount::MsFlags;
+use nix::sched::CloneFlags;
 use relay::Relays;
 use std::collections::BTreeMap;
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use std::path::{Path, PathBuf};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
 use switch::Switch;
+use test_kit::ports::free_port;
 
 /// What every name of a run begins with.
 pub const PREFIX: &str = "jxn";
@@ -86,6 +89,7 @@ pub struct Env {
     sinks: Storage,
     brokers: Option<Arc<Brokers>>,
     platform: Option<Platform>,
+    broken_disk: OnceLock<String>,
 }
 
 impl Env {
@@ -107,11 +111,12 @@ impl Env {
             sinks: swarm.sinks,
             brokers,
             platform: None,
+            broken_disk: OnceLock::new(),
         };
-        env.platform = Platform::start(swarm.storage)?;
+        env.platform = Platform::start(swarm)?;
         if mode == Mode::Isolated {
             env.isolate(seed)?;
-        } else {
+        } else if !swarm.breaks_resources {
             env.relays = Some(Relays::start(&env.places, seed)?);
         }
         for place in env.places.iter().filter(|p| has_disk(p.role)) {
@@ -215,6 +220,23 @@ impl Env {
         self.disks
             .get(name)
             .map(|disk| disk.lock().unwrap_or_else(PoisonError::into_inner))
+    }
+
+    /// Gives a disk its power back.
+    ///
+    /// # Errors
+    /// If it does not work again. It is a [broken disk](Self::broken_disk) from then on.
+    pub fn power_on(&self, name: &str) -> Result<()> {
+        let powered = self.disk(name).context("disk")?.power_on();
+        powered.inspect_err(|error| {
+            self.broken_disk.get_or_init(|| format!("{name}: {error:#}"));
+        })
+    }
+
+    /// The first disk that the harness could not bring back, and why.
+    #[must_use]
+    pub fn broken_disk(&self) -> Option<&str> {
+        self.broken_disk.get().map(String::as_str)
     }
 
     /// A node's cgroup, if it has one.
@@ -335,6 +357,18 @@ impl Drop for Env {
     }
 }
 
+/// Moves this process into a mount namespace of its own. A namespace that another program creates later then copies none of its
+/// disks, and so cannot keep one mounted through a loss of power. It has to be called before the first thread starts.
+///
+/// # Errors
+/// If the process may not, and so cannot mount disks either.
+pub fn isolate_mounts() -> Result<()> {
+    nix::sched::unshare(CloneFlags::CLONE_NEWNS).context("unshare")?;
+    // What the machine unmounts still goes here too.
+    let flags = MsFlags::MS_REC | MsFlags::MS_SLAVE;
+    nix::mount::mount(None::<&str>, "/", None::<&str>, flags, None::<&str>).context("mount --make-rslave /")
+}
+
 /// A new tag. It contains the id of this process, by which [`clean`] knows its owner.
 fn new_tag() -> String {
     format!(
@@ -348,11 +382,11 @@ fn new_tag() -> String {
 pub(crate) fn new_work_dir() -> Result<(String, PathBuf)> {
     let tag = new_tag();
     let work_dir = std::env::temp_dir().join(&tag);
-    // Brokers that outlive runs have a tag of this process too.
-    if work_dir.exists() {
-        return new_work_dir();
+    // Runs side by side, and brokers that outlive runs, have tags of this process too.
+    match std::fs::create_dir(&work_dir) {
+        Err(error) if error.kind() == std::io::ErrorKind::AlreadyExists => return new_work_dir(),
+        created => created.with_context(|| work_dir.display().to_string())?,
     }
-    std::fs::create_dir_all(&work_dir).with_context(|| work_dir.display().to_string())?;
     Ok((tag, work_dir))
 }
 
@@ -420,10 +454,4 @@ fn places(mode: Mode, swarm: &Swarm, tag: &str) -> Result<Vec<NodeAddresses>> {
         }
     }
     Ok(places)
-}
-
-/// A port that was free a moment ago.
-fn free_port() -> Result<u16> {
-    let listener = std::net::TcpListener::bind((Ipv4Addr::LOCALHOST, 0)).context("a free port")?;
-    Ok(listener.local_addr()?.port())
 }

@@ -1,4 +1,4 @@
-//! The operator of a run under slow faults: records which workers the leader blocks, and lifts the blocks whenever no fault
+//! The operator of a run under slow faults or with broken resources: records which workers the leader blocks, and lifts the blocks whenever no fault
 //! lasts. A job would otherwise find no unblocked worker to move to.
 
 use super::FaultContext;

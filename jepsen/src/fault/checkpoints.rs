@@ -102,7 +102,7 @@ fn running(overview: &Value) -> Vec<String> {
 }
 
 /// On which workers a job's tasks are.
-fn workers_of(job: &Value) -> BTreeSet<String> {
+pub(super) fn workers_of(job: &Value) -> BTreeSet<String> {
     let vertices = job["vertices"].as_array().into_iter().flatten();
     let subtasks = vertices.flat_map(|vertex| vertex["subtasks"].as_array().into_iter().flatten());
     subtasks

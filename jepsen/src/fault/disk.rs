@@ -75,7 +75,7 @@ pub(super) fn lose_power(
         cluster.kill(name)?;
     }
     for name in disks {
-        cluster.env().disk(name).context("disk")?.power_on()?;
+        cluster.env().power_on(name)?;
         if torn && is_coordinator(tools, name) {
             let log = cluster.env().data_dir(name);
             images::tear_log(&log, TORN, &mut Stream::new(tools.seed, "torn"))?;
@@ -208,7 +208,7 @@ fn shim_log(tools: &FaultContext, name: &str) -> PathBuf {
 }
 
 /// How much the library has written of faults that fired, over all steps so far.
-fn said_by_shim(tools: &FaultContext, names: &[String]) -> u64 {
+pub(super) fn said_by_shim(tools: &FaultContext, names: &[String]) -> u64 {
     let logs = names.iter().map(|name| std::fs::metadata(shim_log(tools, name)));
     logs.map(|log| log.map_or(0, |meta| meta.len())).sum()
 }

@@ -28,6 +28,12 @@ fn set(file: &Path, offset_ns: i64, drift_ppm: i64) -> Result<()> {
     Ok(file.write_all(&bytes)?)
 }
 
+/// A process goes by the file only if it has mapped it.
+pub(super) fn reads_clock_file(tools: &FaultContext, name: &str) -> bool {
+    let file = clock_file(tools.cluster.env(), name);
+    tools.cluster.pid(name).is_some_and(|pid| maps(pid, &file))
+}
+
 pub(super) fn clock(
     tools: &FaultContext,
     target: &Target,
@@ -41,11 +47,7 @@ pub(super) fn clock(
     if targets.is_empty() || files.iter().any(|file| !file.exists()) {
         return skipped("no process has a clock that can be moved: the library is missing");
     }
-    // A process goes by the file only if it has mapped it.
-    let moved = targets.iter().zip(&files).any(|(name, file)| {
-        let pid = tools.cluster.pid(name);
-        pid.is_some_and(|pid| maps(pid, file))
-    });
+    let moved = targets.iter().any(|name| reads_clock_file(tools, name));
     let offset = jump_ms * 1_000_000;
     for file in &files {
         set(file, offset, drift)?;

@@ -16,6 +16,7 @@ mod operations;
 mod process;
 mod recovery;
 mod resolve;
+mod resources;
 mod rounds;
 mod state;
 mod storage;
@@ -200,10 +201,24 @@ impl Nemesis {
             })?);
             return Ok(());
         }
-        if plan.swarm.slow {
+        if plan.swarm.keeps_blocks() {
             let tools = self.tools.clone();
             let name = std::thread::Builder::new().name("blocks".into());
             self.threads.push(name.spawn(move || blocks::watch(&tools))?);
+        }
+        if plan.swarm.breaks_resources {
+            let (tools, steps, failures) =
+                (self.tools.clone(), plan.steps.clone(), Arc::clone(&self.failures));
+            let name = std::thread::Builder::new().name("resources".into());
+            self.threads.push(name.spawn(move || {
+                let failed = resources::play(&tools, &steps);
+                failures
+                    .lock()
+                    .unwrap_or_else(PoisonError::into_inner)
+                    .extend(failed);
+                tools.stop.store(true, Ordering::SeqCst);
+            })?);
+            return Ok(());
         }
         let begin = Instant::now();
         for step in &plan.steps {
@@ -224,6 +239,12 @@ impl Nemesis {
             })?);
         }
         Ok(())
+    }
+
+    /// Whether a plan whose steps have no times has come to its end.
+    #[must_use]
+    pub fn is_done(&self) -> bool {
+        self.tools.stopping()
     }
 
     /// Ends the fault phase: steps that last are healed now, the others do not begin. Answers what could not be healed.
@@ -382,6 +403,7 @@ fn install(tools: &FaultContext, step: &Step) -> Result<Outcome> {
             job,
             choice,
         } => operations::operate(tools, step.id, *operation, *job, *choice),
+        Fault::Resource(fault) => resources::install(tools, step.id, fault),
         Fault::Transfer => members::transfer(tools),
         Fault::Cpu { target, percent } => machine::cpu(tools, target, *percent),
         Fault::Memory { target, above_mib } => machine::memory(tools, target, *above_mib),

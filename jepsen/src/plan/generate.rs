@@ -168,6 +168,7 @@ fn draw_swarm(seed: u64, faults: &[&str], plan_options: &PlanOptions) -> Swarm {
         zookeeper: plan_options.workloads.iter().any(|name| name == "zookeeper"),
         user_code: super::needs_user_code(&plan_options.workloads),
         slow: false,
+        breaks_resources: false,
     }
 }
 

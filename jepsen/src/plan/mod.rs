@@ -6,6 +6,7 @@ pub mod features;
 pub mod generate;
 pub mod operations;
 pub mod platforms;
+pub mod resources;
 pub mod rounds;
 pub mod shrink;
 pub mod slow;
@@ -214,6 +215,10 @@ pub struct Swarm {
     /// blocked until the faults have ended.
     #[serde(default)]
     pub slow: bool,
+    /// Whether the plan is one of broken [`resources`]: each process's files, log and clock can be broken at any time. Many such
+    /// clusters run side by side, so the harness polls them seldom and puts no relays between their nodes.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub breaks_resources: bool,
     /// Optional mechanisms of the product.
     #[serde(default)]
     pub features: features::JobFeatures,
@@ -239,6 +244,12 @@ impl Swarm {
         self.inline_threshold_kb = Some(0);
         self.storage = Storage::File;
         self.slots = self.slots.max(6);
+    }
+
+    /// Whether a blocked worker stays so until the harness lifts the block, as an operator does after a repair.
+    #[must_use]
+    pub fn keeps_blocks(&self) -> bool {
+        self.slow || self.breaks_resources
     }
 
     /// Whether anything goes to an object server.
@@ -535,6 +546,8 @@ pub enum Fault {
         /// Chooses the edit, the parallelism and the claim mode.
         choice: u64,
     },
+    /// One resource of one process fails, hangs or vanishes until every job commits again.
+    Resource(resources::ResourceFault),
     /// A CPU quota.
     Cpu {
         /// Whose.

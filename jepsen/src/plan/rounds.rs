@@ -228,6 +228,7 @@ fn plan(seed: u64, brokers: u8, workloads: Vec<String>, steps: Vec<Step>, densit
         zookeeper: false,
         user_code: false,
         slow: false,
+        breaks_resources: false,
     };
     Plan {
         version: 1,

@@ -69,6 +69,7 @@ const EPISODE: [&[&str]; 3] = [
         "storage-refuse-worker",
         "storage-hang-worker",
         "one-way-worker",
+        "disk-stall-worker",
         "fsync-slow-worker",
         "fsync-slow-workers",
         "cpu-squeeze-worker",
@@ -198,6 +199,7 @@ fn swarm(workloads: &[String]) -> Swarm {
         zookeeper: workloads.iter().any(|name| name == "zookeeper"),
         user_code: super::needs_user_code(workloads),
         slow: true,
+        breaks_resources: false,
     }
 }
 

@@ -3,13 +3,13 @@
 pub(crate) mod campaign;
 mod viewer;
 
-use crate::plan::Storage;
 use crate::plan::platforms::TICKET_LIFETIME;
+use crate::plan::{Storage, Swarm};
 use anyhow::Result;
 use std::net::SocketAddr;
 use std::sync::Arc;
 use test_kit::azure::{self, Azurite};
-use test_kit::hdfs::HdfsServer;
+use test_kit::hdfs::{HdfsServer, datanodes};
 use test_kit::kdc::{Kdc, Login};
 use test_kit::store::Store;
 use viewer::Viewer;
@@ -43,7 +43,7 @@ pub enum Servers {
 
 /// An HDFS with its realm.
 pub struct SecuredHdfs {
-    /// Its NameNodes and DataNode.
+    /// Its NameNodes and DataNodes.
     pub server: HdfsServer,
     /// Its KDC.
     pub kdc: Kdc,
@@ -56,13 +56,14 @@ impl Platform {
     ///
     /// # Errors
     /// If one is not installed or does not come up.
-    pub fn start(storage: Storage) -> Result<Option<Self>> {
-        let (store, servers) = match storage {
+    pub fn start(swarm: &Swarm) -> Result<Option<Self>> {
+        let (store, servers) = match swarm.storage {
             Storage::File | Storage::S3 => return Ok(None),
             Storage::Hdfs => {
                 let kdc = Kdc::start()?;
                 let login = kdc.add("holdfast", TICKET_LIFETIME)?;
-                let server = HdfsServer::secured(&kdc, &[])?;
+                let three = datanodes("3");
+                let server = HdfsServer::secured(&kdc, if swarm.breaks_resources { &three } else { &[] })?;
                 let store = SharedStore(Arc::new(server.directory()?));
                 (store, Servers::Hdfs(Box::new(SecuredHdfs { server, kdc, login })))
             }

@@ -7,6 +7,7 @@ mod final_phase;
 pub mod info;
 pub mod inject;
 mod stalls;
+mod watchdog;
 
 pub use info::{NodeInfo, RunInfo};
 
@@ -32,6 +33,7 @@ use std::sync::{Arc, Mutex, PoisonError};
 use std::time::{Duration, Instant};
 use tokio::runtime::Runtime;
 use tokio::task::JoinHandle;
+use watchdog::RunWatchdog;
 
 /// Environment variable that names the other release's binary, for rolling upgrades.
 pub const OTHER_BINARY: &str = "HOLDFAST_OTHER_BIN";
@@ -267,6 +269,7 @@ impl Runner {
                 logs,
                 workloads: Vec::new(),
                 running: Vec::new(),
+                watchdog: None,
             };
             let done = stage.play(info, artifacts);
             context.stop();
@@ -299,6 +302,8 @@ struct Stage<'a> {
     logs: PathBuf,
     workloads: Vec<Boxed>,
     running: Vec<JoinHandle<(Boxed, Result<()>)>>,
+    /// The last field, so that it also watches the end of the cluster.
+    watchdog: Option<RunWatchdog>,
 }
 
 impl Stage<'_> {
@@ -343,8 +348,11 @@ impl Stage<'_> {
         let _stalls = stalls::Probe::start(self.context.clone())?;
         nemesis.begin(self.plan)?;
         administrator.as_mut().map_or(Ok(()), Administrator::run)?;
-        self.wait_fault_phase()?;
+        let fault_phase = Duration::from_millis(self.plan.fault_phase_ms);
+        self.watchdog = Some(RunWatchdog::start(self.cluster.env().tag(), fault_phase)?);
+        self.wait_fault_phase(&nemesis)?;
         let failures = nemesis.heal_everything();
+        self.check_disks()?;
         administrator.map_or(Ok(()), Administrator::finish)?;
         phase(info, "faults", from, &self.context);
         let from = self.context.now();
@@ -381,9 +389,9 @@ impl Stage<'_> {
         }
     }
 
-    fn wait_fault_phase(&self) -> Result<()> {
+    fn wait_fault_phase(&self, nemesis: &Nemesis) -> Result<()> {
         let end = Instant::now() + Duration::from_millis(self.plan.fault_phase_ms);
-        while Instant::now() < end {
+        while Instant::now() < end && !nemesis.is_done() {
             self.check_interrupted()?;
             std::thread::sleep(Duration::from_millis(20));
         }
@@ -414,7 +422,20 @@ impl Stage<'_> {
         if self.runner.interrupted.load(Ordering::SeqCst) {
             bail!("interrupted");
         }
-        Ok(())
+        self.check_disks()
+    }
+
+    /// Nothing can be learned without a disk, and the next run would lose one for the same reason.
+    fn check_disks(&self) -> Result<()> {
+        let Some(disk) = self.cluster.env().broken_disk() else {
+            return Ok(());
+        };
+        self.runner.interrupted.store(true, Ordering::SeqCst);
+        bail!(
+            "the harness has broken a disk of its own and stops; this says nothing of Holdfast. Find the process that keeps the \
+             image mounted with `grep -l {} /proc/*/mounts`. Disk {disk}",
+            self.cluster.env().tag()
+        )
     }
 
     fn finish_workloads(&mut self) -> Result<()> {

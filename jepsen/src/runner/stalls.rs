@@ -1,7 +1,7 @@
 //! Whether the machine itself stands still for a while, its disk or its processors: a cluster is not to blame for what fails
 //! then.
 
-use crate::check::events::{STALL, note};
+use crate::check::events::{LAG, STALL, note};
 use crate::context::RunContext;
 use anyhow::{Context, Result};
 use std::os::unix::fs::FileExt;
@@ -15,6 +15,8 @@ const EVERY: Duration = Duration::from_millis(50);
 /// A look that takes longer than this is on record. Of the second in which clients want their answer, each request needs two
 /// syncs.
 const LONG: Duration = Duration::from_millis(250);
+/// What a look may take on a machine that keeps up. The rest is lag.
+const USUAL: Duration = Duration::from_millis(10);
 
 /// Syncs a byte again and again where the nodes' disks are, until it is dropped.
 pub(super) struct Probe {
@@ -38,6 +40,10 @@ impl Probe {
                 std::thread::sleep(EVERY);
                 let until = context.now();
                 let took = Duration::from_nanos(until - begun).saturating_sub(EVERY);
+                if took > USUAL {
+                    let due = begun + (EVERY + USUAL).as_nanos() as u64;
+                    context.record(note(due, "machine", "harness", LAG).with("until", until));
+                }
                 if took > LONG || done.is_err() {
                     context.record(note(begun, "machine", "harness", STALL).with("until", until));
                 }

@@ -15,6 +15,7 @@ mod output;
 mod process;
 mod reader;
 mod register;
+mod resources;
 mod session;
 mod sinks;
 mod sql;
@@ -28,6 +29,7 @@ pub(crate) use administrator::Administrator;
 
 use crate::check;
 use crate::check::administrator::ADMINISTRATOR;
+use crate::check::resources::RESOURCES;
 use crate::check::sinks::SINKS;
 use crate::context::RunContext;
 use crate::history::Checker;
@@ -77,7 +79,7 @@ pub const STATEFUL: [&str; 11] = [
     "sort",
 ];
 
-/// All workloads but `kafka` and `debezium`, whose plans need brokers, and `slow`, `sinks` and `administrator`, which need
+/// All workloads but `kafka` and `debezium`, whose plans need brokers, and `slow`, `resources`, `sinks` and `administrator`, which need
 /// plans of their own.
 ///
 /// - `register` writes, compares and reads keys; `jobs` submits and cancels jobs, and repeats requests.
@@ -126,6 +128,7 @@ pub fn by_name(name: &str, seed: u64) -> Option<Box<dyn Workload>> {
         "control" => Box::new(ControlWorkload),
         "slow" => Box::new(PlannedWorkload("slow", check::slow::checkers)),
         ADMINISTRATOR => Box::new(PlannedWorkload(ADMINISTRATOR, check::administrator::checkers)),
+        RESOURCES => Box::new(resources::ResourcesWorkload::default()),
         SINKS => Box::new(sinks::SinksWorkload::new(seed)),
         "debezium" => Box::new(StatefulWorkload::new(DebeziumPipeline::new(seed))),
         query => Box::new(StatefulWorkload::new(FilePipeline::new(
@@ -200,7 +203,7 @@ mod tests {
 
     #[test]
     fn every_name_makes_a_workload_with_checkers() {
-        for name in NAMES.iter().chain(&STATEFUL).chain(&[SINKS]) {
+        for name in NAMES.iter().chain(&STATEFUL).chain(&[SINKS, RESOURCES]) {
             let workload = by_name(name, 7).unwrap();
             assert_eq!(workload.name(), *name);
             assert!(!workload.checkers().is_empty(), "{name}");

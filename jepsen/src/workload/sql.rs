@@ -1,6 +1,7 @@
 //! The scripts of the workloads' jobs. Their sources are sequences, so that every result has a closed form.
 
 use crate::model::oracle::{ACCOUNTS, DISTINCT, FILTER_MODULUS, FILTERED};
+use crate::plan::StateBackend;
 use std::fmt::Write;
 
 /// Splits of every source.
@@ -33,6 +34,11 @@ SET 'restart-strategy.exponential-delay.max-backoff' = '1 s';
 }
 
 fn head(shape: &Shape) -> String {
+    head_with_delay(shape, 1)
+}
+
+/// A second of event time is a thousand rows.
+fn head_with_delay(shape: &Shape, watermark_delay_s: u32) -> String {
     let Shape { rows, rate, .. } = shape;
     let alignment = match shape.is_aligned {
         true => {
@@ -47,7 +53,7 @@ fn head(shape: &Shape) -> String {
   n BIGINT,
   k AS MOD(n, 10),
   ts AS TO_TIMESTAMP_LTZ(n, 3),
-  WATERMARK FOR ts AS ts - INTERVAL '1' SECOND
+  WATERMARK FOR ts AS ts - INTERVAL '{watermark_delay_s}' SECOND
 ) WITH (
   'connector' = 'datagen',{alignment}
   'rows-per-second' = '{rate}',
@@ -135,6 +141,44 @@ BEGIN
     FROM TABLE(TUMBLE(TABLE moves, DESCRIPTOR(ts), INTERVAL '1' SECOND)) GROUP BY window_start, window_end;
 END;
 "
+    );
+    sql
+}
+
+/// What numbers pass on their way into a sink.
+#[derive(Clone, Copy)]
+pub(super) enum NumberPath {
+    Copy,
+    /// A count of each split's rows since the job's start, from which the number follows.
+    RunningCount,
+    ProcessingTimeWindow,
+}
+
+/// Every number once. A number whose count is wrong comes out as one that the source never has.
+pub(super) fn every_number(shape: &Shape, path: NumberPath, backend: StateBackend, out: &str) -> String {
+    let rows = shape.rows;
+    let query = match path {
+        NumberPath::Copy => "SELECT n FROM numbers".to_owned(),
+        NumberPath::RunningCount => format!(
+            "SELECT n + ABS(n - split - {SPLITS} * (c - 1)) * {rows}
+  FROM (SELECT n, split, COUNT(*) OVER (PARTITION BY split ORDER BY ts) AS c FROM arrived)"
+        ),
+        NumberPath::ProcessingTimeWindow => format!(
+            "SELECT n + (COUNT(*) - 1) * {rows}
+  FROM TABLE(TUMBLE(TABLE arrived, DESCRIPTOR(arrival), INTERVAL '0.2' SECOND)) GROUP BY window_start, window_end, n"
+        ),
+    };
+    // Little state leaves RocksDB's files alone, so a worker needs its disk mostly for local copies.
+    let mut sql = format!(
+        "SET 'state.backend.type' = '{}';\nSET 'execution.state-recovery.from-local' = 'true';\n",
+        backend.name()
+    );
+    sql += &head_with_delay(shape, 0);
+    csv(&mut sql, "copied", "n BIGINT", out);
+    let _ = writeln!(
+        sql,
+        "CREATE VIEW arrived AS SELECT n, ts, MOD(n, {SPLITS}) AS split, PROCTIME() AS arrival FROM numbers;
+INSERT INTO copied {query};"
     );
     sql
 }

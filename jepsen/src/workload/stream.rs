@@ -302,7 +302,7 @@ impl StreamWorkload {
 }
 
 /// Looks at every sink, away from the threads that carry everything else. Answers whether all could be seen.
-async fn look(context: &RunContext, readers: &mut Vec<Reader>) -> Result<bool> {
+pub(super) async fn look(context: &RunContext, readers: &mut Vec<Reader>) -> Result<bool> {
     let (mut mine, context) = (std::mem::take(readers), context.clone());
     let event_producer = context.event_producer();
     let seen;

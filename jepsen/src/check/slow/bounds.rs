@@ -7,6 +7,8 @@ use std::collections::{BTreeMap, BTreeSet};
 const WRITE_MS: u64 = 10_000;
 /// For a job to leave a worker without its data port or snapshot storage.
 const CHECKPOINT_MS: u64 = 15_000;
+/// The same for a worker whose disk hangs.
+const HUNG_CHECKPOINT_MS: u64 = 30_000;
 /// The same for a worker that is starved of CPU.
 const STARVED_CHECKPOINT_MS: u64 = 60_000;
 /// Syncs and round trips in sequence that an election and a write, or a deployment and a checkpoint, may take.
@@ -25,7 +27,7 @@ pub struct Slowness {
     sync_ms: BTreeMap<String, u64>,
     /// One for each fault of the network.
     one_way_ms: Vec<u64>,
-    /// A worker's disk hangs. Its jobs move, but their pause is not judged.
+    /// A worker's disk hangs.
     has_hung_worker: bool,
 }
 
@@ -114,7 +116,7 @@ impl Slowness {
     #[must_use]
     pub fn jobs_bound_ms(&self) -> Option<u64> {
         let broken_workers = self.broken.iter().filter(|node| !is_coordinator(node)).count();
-        if self.has_hung_worker || broken_workers > self.workers / 3 {
+        if broken_workers > self.workers / 3 {
             return None;
         }
         let of_workers = self.sync_ms.iter().filter(|(node, _)| !is_coordinator(node));
@@ -123,6 +125,8 @@ impl Slowness {
         let is_starved = self.starved.iter().any(|node| !is_coordinator(node));
         let base_ms = if is_starved {
             STARVED_CHECKPOINT_MS
+        } else if self.has_hung_worker {
+            HUNG_CHECKPOINT_MS
         } else {
             CHECKPOINT_MS
         };

@@ -115,7 +115,13 @@ fn nothing_is_due_without_a_majority_or_enough_workers() {
         verdicts(&[(refusal(), &["w1", "w2"], 10..90)], 20..80)[1],
         Unknown
     );
-    assert_eq!(verdicts(&[(syncs(None), &["w1"], 10..90)], 20..80)[1], Unknown);
+}
+
+#[test]
+fn a_worker_whose_disk_hangs_is_left_within_half_a_minute() {
+    let hung: [Met; 1] = [(syncs(None), &["w1"], 10..90)];
+    assert_eq!(verdicts(&hung, 20..48)[1], Valid);
+    assert_eq!(verdicts(&hung, 20..55)[1], Invalid);
 }
 
 #[test]

@@ -82,6 +82,7 @@ public class MiniHdfs {
                     cluster.restartDataNode(stopped.remove(0), true);
                 }
             }
+            case "under-replicated" -> answer.add(Long.toString(cluster.getNamesystem(active).getLowRedundancyBlocks()));
             case "replication" -> answer.add(Short.toString(files.getFileStatus(new Path(words[1])).getReplication()));
             case "safemode" -> files.setSafeMode(words[1].equals("true") ? SafeModeAction.ENTER : SafeModeAction.LEAVE, true);
             case "mkdir" -> {

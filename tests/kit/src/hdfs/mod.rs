@@ -195,6 +195,11 @@ impl HdfsServer {
         self.ask(&["restart-datanodes"]).map(drop)
     }
 
+    /// The number of blocks of which the NameNode knows too few replicas, such as those written without a stopped DataNode.
+    pub fn under_replicated_blocks(&self) -> Result<u64> {
+        Ok(self.ask(&["under-replicated"])?.concat().parse()?)
+    }
+
     /// The number of replicas that the file at an absolute path is to have.
     pub fn replication(&self, path: &str) -> Result<u32> {
         Ok(self.ask(&["replication", path])?.concat().parse()?)
