@@ -13,6 +13,7 @@
 //!   file, no sync is delayed.
 //! - `SHIM_RESOURCE_FILE`: a file of three lines that may come and go at any time: `fail`, `hang` or `vanish`; a directory
 //!   below `SHIM_DIR`, or `log` for the standard output and error; and the directory that shows in the place of a vanished one.
+//!   That path with `.mountinfo` is the table of mounts meanwhile.
 //! - `SHIM_CLOCK_FILE`: a file of two native 64-bit integers, mapped, so that a change shows at once: nanoseconds added
 //!   to `CLOCK_REALTIME`, and its drift in parts per million since the process started. `CLOCK_MONOTONIC` is never
 //!   touched. Works without `SHIM_DIR`.

@@ -9,6 +9,7 @@ use std::ffi::{CStr, CString};
 const LOOK_US: u64 = 50_000;
 /// Stands in the place of a directory for the standard output and the standard error.
 const LOG: &[u8] = b"log";
+const MOUNT_TABLE: &[u8] = b"/proc/self/mountinfo";
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 enum Breakage {
@@ -66,9 +67,12 @@ unsafe fn redirect(what: &str, dir_fd: c_int, path: *const c_char) -> Result<Opt
         let resource = broken(config)?;
         // SAFETY: by the contract above.
         let whole = paths::absolute(dir_fd, unsafe { CStr::from_ptr(path) }.to_bytes())?;
+        let elsewhere = |rest: &[u8]| CString::new([&resource.mount_point, rest].concat()).ok();
+        if resource.breakage == Breakage::Vanish && whole == MOUNT_TABLE {
+            return Some((Breakage::Vanish, elsewhere(b".mountinfo")));
+        }
         let rest = paths::rest_below(&resource.dir, &whole)?;
-        let elsewhere = CString::new([&resource.mount_point, rest].concat()).ok();
-        Some((meet(config, &resource, what, &whole), elsewhere))
+        Some((meet(config, &resource, what, &whole), elsewhere(rest)))
     };
     match met() {
         None | Some((Breakage::Hang, _)) => Ok(None),

@@ -124,6 +124,10 @@ fn break_path(
     let env = tools.cluster.env();
     let mount_point = env.work_dir().join(format!("mount-point-{step}"));
     std::fs::create_dir(&mount_point)?;
+    // As after an unmount, the path is on another file system than before.
+    let mounts = std::fs::read_to_string("/proc/self/mountinfo")?;
+    let added = format!("0 0 0:0 / {} rw - tmpfs empty rw\n", path.display());
+    std::fs::write(mount_point.with_extension("mountinfo"), mounts + &added)?;
     let (own, names) = (tools.clone(), [node.to_owned()]);
     let before = said_by_shim(tools, &names);
     // The process must not read half of the file.
