@@ -1,5 +1,5 @@
 # shellcheck shell=bash
-# The benchmark program works, at the smallest sizes. Nothing here judges a time.
+# The benchmark program works, at the smallest sizes. Only the full soak of age judges its figures.
 export FLINK_JARS="$tools/zookeeper/flink/deps/lib" HOLDFAST_KAFKA_LIBS="$tools/kafka/libs"
 
 # measure BENCHMARK OPTION...
@@ -28,10 +28,13 @@ slice() {
     measure large-key --rows 1000 --backends rocksdb --only join,top-n
     measure rocksdb --alone --state-mb 10 --budget-mb 4 --only over --keys uniform
     measure scale --only first-checkpoint,alignment,many-jobs --seconds 1 --jobs 4
+    measure soak --workers 2 --checkpoints 50
 }
 
 soak() {
     slice
+    measure soak
+    measure old-tables --only files,restart --files 10000 --partitions 100
     step "bench: peers" install_peers || return
     measure nexmark --events 5000
     measure nexmark --events 5000 --parallelism 16 --workers 4 --only q3,q5

@@ -1,6 +1,7 @@
 //! `bench` measures a Holdfast binary, beside its peers or beside another binary, and generates the manual's figures from the
 //! stored runs. docs/internals/benchmarks.md has the methods. No benchmark fails because a machine is slow.
 
+mod age;
 mod back_pressure;
 mod build_time;
 mod cdc;
@@ -49,6 +50,10 @@ enum Benchmark {
     Kafka(kafka::Args),
     /// The costs of wide jobs, many jobs, skew and backfills
     Scale(scale::Args),
+    /// Whether a cluster grows over many checkpoints, jobs and replaced workers
+    Soak(age::soak::Args),
+    /// The costs of a source with many files, and of restarting a sink with many partitions
+    OldTables(age::tables::Args),
     /// Change data capture, beside Debezium
     Cdc(cdc::Args),
     /// Throughput and peak memory with state of ten times the memory, beside Flink or another binary
@@ -96,6 +101,8 @@ fn main() -> Result<()> {
         Benchmark::Functions(args) => Bench::measure(common, &args, functions::measure),
         Benchmark::Kafka(args) => Bench::measure(common, &args, kafka::measure),
         Benchmark::Scale(args) => Bench::measure(common, &args, scale::measure),
+        Benchmark::Soak(args) => Bench::measure(common, &args, age::soak::measure),
+        Benchmark::OldTables(args) => Bench::measure(common, &args, age::tables::measure),
         Benchmark::Cdc(args) => Bench::measure(common, &args, cdc::measure),
         Benchmark::Rocksdb(args) => Bench::measure(common, &args, rocksdb::measure),
         Benchmark::BackPressure(args) => Bench::measure(common, &args, back_pressure::measure),

@@ -48,6 +48,13 @@ impl ObjectServer {
         s3::storage_at(options, &self.address, BUCKET)
     }
 
+    pub fn bucket(&self) -> s3::Bucket {
+        s3::Bucket {
+            name: BUCKET.to_owned(),
+            address: self.address.clone(),
+        }
+    }
+
     /// The lines of a configuration that reach it, each after a line break.
     pub fn settings(&self) -> String {
         let address = &self.address;
