@@ -595,6 +595,34 @@ mod tests {
     }
 
     #[tokio::test]
+    async fn an_update_reports_the_unmounted_directory_that_it_leaves() {
+        let mount_point = tempfile::tempdir().unwrap();
+        let path = mount_point.path().join("out");
+        let known = OutputDirectory {
+            path: path.display().to_string(),
+            mount: "nfs4 at '/data'".to_owned(),
+            ..OutputDirectory::default()
+        };
+        let registry = Registry(Arc::new(Recorder {
+            directory: Some(path),
+            ..Recorder::default()
+        }));
+        let (replaced, scope) = (graph(), work("a", true).sink_scope());
+        let mut updated = JobGraph::clone(&replaced);
+        updated.vertices.clear();
+        assert!(
+            conclude_replaced(&replaced, &updated, &registry, &scope, &[])
+                .await
+                .is_empty()
+        );
+        let failures = conclude_replaced(&replaced, &updated, &registry, &scope, &[known]).await;
+        assert!(
+            failures.len() == 2 && failures[0].contains("is not mounted"),
+            "{failures:?}"
+        );
+    }
+
+    #[tokio::test]
     async fn only_io_is_tried_again() {
         let recorder = Arc::<Recorder>::default();
         let registry: Arc<dyn ConnectorRegistry> = Arc::new(Registry(Arc::clone(&recorder)));

@@ -3,7 +3,9 @@
 
 use super::{TestFile, assert_refused};
 use crate::source::tests::harness::SourceHarness;
+use crate::tests::binary::read_all;
 use arrow::datatypes::DataType as D;
+use holdfast_dataflow::connector::SourcePoll;
 use holdfast_dataflow::nested::{array, row};
 use std::io::Write as _;
 
@@ -231,4 +233,16 @@ fn damaged_blocks_and_unknown_codecs_are_refused() {
             TestFile::new("avro", &bytes).read_in(&SourceHarness::with_dead_letters(), &[("v", D::Int32)]);
         assert_refused(read, &[reason]);
     }
+}
+
+#[test]
+fn a_restart_does_not_need_a_file_whose_last_row_was_read() {
+    let file = file(r#""long""#, &[&[2], &[4]]);
+    let (harness, source) = (SourceHarness::new(), file.source(&[("v", D::Int64)]));
+    let mut reader = harness.open(&source, (0, 1), &[]).unwrap();
+    assert!(matches!(reader.poll(2).unwrap(), SourcePoll::Batch(_)));
+    let states = reader.snapshot().unwrap();
+    drop(file);
+    let mut reader = harness.open(&source, (0, 1), &states).unwrap();
+    assert!(read_all(&mut *reader).unwrap().is_empty());
 }
