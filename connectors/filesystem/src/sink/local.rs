@@ -193,8 +193,8 @@ pub(super) fn sweep(
 }
 
 /// For a recovery without committed output to undo. Its sweep finds only hidden files, which cost nothing but space, so the
-/// restart goes on after `timeout`, and a later failure is ignored. The job and directory that `key` names have one such sweep at a
-/// time, also if the job restarts in a loop.
+/// restart goes on after `timeout`, and a later failure is ignored. The job and directory that `key` names have one such sweep
+/// at a time, also if the job restarts in a loop.
 pub(super) fn sweep_in_background(
     key: String,
     timeout: Duration,

@@ -193,8 +193,8 @@ impl FileSplit {
     }
 
     /// Moves past the rest of a last line that was read without its line end, as far as the file has it. The position stays
-    /// `mid_line` until the line end arrives. Returns whether that rest was more than the line end: some writers begin each record
-    /// with the line end of the one before, and others have paused within a record.
+    /// `mid_line` until the line end arrives. Returns whether that rest was more than the line end: some writers begin each
+    /// record with the line end of the one before, and others have paused within a record.
     pub(super) fn skip_rest_of_line(&mut self, format: &dyn TextCodec) -> Result<bool, ConnectorError> {
         self.line_ends = line_ends_of(&self.path, format, true)?;
         let (mut stream, _) = TextStream::open(&self.path, &self.position)?;

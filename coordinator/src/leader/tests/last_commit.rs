@@ -21,7 +21,6 @@ fn ended_without_worker(status: JobStatus, commits_output: bool) -> LeaderHarnes
         apply(&mut harness, Command::CancelJob { job: JOB });
     }
     harness.until(60_000, "its end", |w| w.status() == status);
-    harness.advance(60_000);
     harness
 }
 
@@ -50,7 +49,8 @@ fn the_last_commit_waits_for_a_worker_through_a_change_of_the_leader() {
 
 #[test]
 fn a_job_whose_sinks_commit_nothing_owes_nothing() {
-    let harness = ended_without_worker(JobStatus::Canceled, false);
+    let mut harness = ended_without_worker(JobStatus::Canceled, false);
+    harness.advance(1_000);
     assert!(!harness.job().owes_last_commit && harness.job().abandoned_commit.is_none());
 }
 
@@ -67,9 +67,11 @@ fn a_last_commit_that_every_worker_refuses_is_logged_with_its_reason() {
 /// The sinks would retract all of the job's output.
 #[test]
 fn no_last_commit_follows_the_deletion_of_the_checkpoints() {
-    let mut harness = ended_without_worker(JobStatus::Canceled, true);
-    apply(&mut harness, Command::DiscardCheckpoints { job: JOB });
-    harness.start_worker(0);
-    harness.until(120_000, "it is cleaned up", |w| w.job().is_cleaned_up);
-    assert!(!has_concluded(&harness));
+    for status in [JobStatus::Canceled, JobStatus::Failed] {
+        let mut harness = ended_without_worker(status, true);
+        apply(&mut harness, Command::DiscardCheckpoints { job: JOB });
+        harness.start_worker(0);
+        harness.until(120_000, "it is cleaned up", |w| w.job().is_cleaned_up);
+        assert!(!has_concluded(&harness));
+    }
 }

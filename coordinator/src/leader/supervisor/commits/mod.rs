@@ -132,7 +132,11 @@ fn wanted(ctx: &Ctx<'_>) -> Option<CommitTarget> {
         JobPhase::Running => uncommitted,
         // The checkpoint is in the log, so its output belongs to the result whatever became of the job.
         JobPhase::Ended if job.status == JobStatus::Failed => {
-            uncommitted.or(last.filter(|_| commit.tidy_until_ms.is_some() || last_commit::is_due(ctx)))
+            // Without the newest checkpoint, which a user may have deleted, the sinks would retract committed output.
+            let has_newest =
+                newest.map(|c| c.id).unwrap_or_default() >= job.checkpoint_stats.newest_completed;
+            let tidies = commit.tidy_until_ms.is_some() && has_newest;
+            uncommitted.or(last.filter(|_| tidies || last_commit::is_due(ctx)))
         }
         // The cancellation or the stop has stopped waiting for the sinks, which may have committed a part.
         JobPhase::Ended => last.filter(|_| last_commit::is_due(ctx)),
