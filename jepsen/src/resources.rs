@@ -1,6 +1,6 @@
 //! `jepsen resources`: runs with [broken resources](crate::plan::resources) side by side, and the table of their times.
 
-use crate::check::resources::{ResourceTrial, bound_ms, trials};
+use crate::check::resources::{ResourceTrial, trials};
 use crate::cli::{Total, print_outcome};
 use crate::plan::resources::{self, ResourceOptions};
 use crate::runner::Runner;
@@ -109,7 +109,7 @@ fn print_row(name: &str, trials: &[&ResourceTrial]) {
         count(|trial| trial.held.killed.is_some()),
         seconds(pauses_ms.get(pauses_ms.len() / 2)),
         seconds(pauses_ms.last()),
-        count(|trial| trial.pause_ms > bound_ms(&trial.held.fault)),
+        count(|trial| trial.pause_ms > trial.held.bound_ms()),
         count(|trial| !trial.violations.is_empty())
     );
 }

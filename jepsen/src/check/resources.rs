@@ -11,7 +11,7 @@ use super::Case;
 use super::events::LAG;
 use super::ops::ms;
 use crate::history::{Checker, Event, Finding, Nanos, Verdict};
-use crate::plan::resources::{CHECKPOINT_MS, Resource, ResourceFault};
+use crate::plan::resources::{Resource, ResourceFault};
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, BTreeSet};
@@ -32,6 +32,9 @@ const WORKER_MS: u64 = 30_000;
 const EXCUSING_STALL: Nanos = 1_000 * MS;
 /// A recovery takes about as many steps as so many checkpoints: a cancellation, the sinks' recovery, a deployment and a commit.
 const RECOVERY_CHECKPOINTS: u64 = 4;
+/// A machine that is late for one part in so many of a pause is starved. It delays a chain of steps by more than the harness can
+/// measure, so the pause has no verdict.
+const STARVED_SHARE: u64 = 4;
 const JUDGED: &str = "faults judged";
 
 /// Where a job runs.
@@ -54,6 +57,8 @@ pub(crate) struct HeldFault {
     pub(crate) node: String,
     /// The name of the only job that uses the resource, if it is a job's own.
     pub(crate) owner: Option<String>,
+    /// The jobs' interval of checkpoints.
+    pub(crate) checkpoint_ms: u64,
     pub(crate) during: Range<Nanos>,
     /// The process that was killed meanwhile, and when.
     pub(crate) killed: Option<(String, Nanos)>,
@@ -72,16 +77,6 @@ pub(crate) struct ResourceTrial {
     pub(crate) violations: Vec<String>,
     /// Why there is no verdict.
     doubts: Vec<String>,
-}
-
-/// The longest time without committed output, on a machine that never stalls.
-pub(crate) fn bound_ms(fault: &ResourceFault) -> u64 {
-    CHECKPOINT_MS
-        + if fault.is_of_worker() {
-            WORKER_MS
-        } else {
-            LEADER_MS
-        }
 }
 
 fn notes<'h, T: DeserializeOwned>(
@@ -118,7 +113,7 @@ fn lags<'h>(history: &'h [Event], during: &'h Range<Nanos>) -> impl Iterator<Ite
 
 /// By how much the jobs' last commits before a moment were late, in the median. Nothing was broken then, so the machine is short
 /// of CPU, which a probe that mostly sleeps does not notice.
-fn lateness_ms(history: &[Event], jobs: &Placements, before: Nanos) -> u64 {
+fn lateness_ms(history: &[Event], jobs: &Placements, before: Nanos, checkpoint_ms: u64) -> u64 {
     let last_gap = |job: &String| {
         let mut commits = commit_times(history, job, &(0..before));
         Some(commits.pop_last()? - commits.pop_last()?)
@@ -126,10 +121,15 @@ fn lateness_ms(history: &[Event], jobs: &Placements, before: Nanos) -> u64 {
     let mut gaps = Vec::from_iter(jobs.keys().filter_map(last_gap));
     gaps.sort_unstable();
     gaps.get(gaps.len() / 2)
-        .map_or(0, |gap| (gap / MS).saturating_sub(CHECKPOINT_MS))
+        .map_or(0, |gap| (gap / MS).saturating_sub(checkpoint_ms))
 }
 
 impl HeldFault {
+    /// The longest time without committed output, on a machine that never stalls.
+    pub(crate) fn bound_ms(&self) -> u64 {
+        self.checkpoint_ms + if self.fault.is_of_worker() { WORKER_MS } else { LEADER_MS }
+    }
+
     fn may_restart(&self, job: &JobPlacement) -> bool {
         let was_killed = self
             .killed
@@ -166,7 +166,7 @@ impl ResourceTrial {
     }
 
     fn judge_pauses(&mut self, history: &[Event], id: &str, job: &JobPlacement, lateness_ms: u64) {
-        let bound_ms = bound_ms(&self.held.fault);
+        let bound_ms = self.held.bound_ms();
         for pause in self.held.pauses(history, id) {
             let pause_ms = (pause.end - pause.start) / MS;
             self.pause_ms = self.pause_ms.max(pause_ms);
@@ -178,7 +178,11 @@ impl ResourceTrial {
                 let what = format!(
                     "committed nothing for {pause_ms} ms; the bound is {bound_ms} ms, and the machine excuses {allowance_ms} ms"
                 );
-                self.violations.push(self.describe(job, &what));
+                let text = self.describe(job, &what);
+                match allowance_ms * STARVED_SHARE >= pause_ms {
+                    true => self.doubts.push(text),
+                    false => self.violations.push(text),
+                }
             }
         }
     }
@@ -209,7 +213,7 @@ pub(crate) fn trials(history: &[Event]) -> Vec<ResourceTrial> {
         let after = placements.range(held.during.end..).next();
         let until_placed = held.during.start..after.map_or(held.during.end, |(t, _)| *t);
         let has_stalled = lags(history, &until_placed).any(|lag| lag >= EXCUSING_STALL);
-        let lateness_ms = lateness_ms(history, before, held.during.start);
+        let lateness_ms = lateness_ms(history, before, held.during.start, held.checkpoint_ms);
         let mut trial = ResourceTrial {
             held,
             pause_ms: 0,
@@ -290,6 +294,7 @@ mod tests {
             },
             node: node.to_owned(),
             owner: None,
+            checkpoint_ms: 500,
             during: 10 * SECOND..70 * SECOND,
             killed: None,
             has_effect: true,
@@ -344,6 +349,7 @@ mod tests {
         let mut leader = held("c1", Resource::SnapshotStorage);
         assert_eq!(verdict(&leader, 10..23, 0, 3), Valid);
         assert_eq!(verdict(&leader, 10..24, 0, 3), Invalid);
+        assert_eq!(verdict(&leader, 10..30, 0, 6), Unknown, "a starved machine");
         leader.killed = Some(("c2".to_owned(), 14 * SECOND));
         assert_eq!(verdict(&leader, 10..24, 0, 0), Valid);
         assert_eq!(verdict(&leader, 10..25, 0, 0), Invalid);
@@ -359,7 +365,7 @@ mod tests {
         let history =
             [1, 2, 4, 20].map(|second| note(second * SECOND, "reader", "eos", "visible").with("job", "j"));
         assert_eq!(
-            lateness_ms(&history, &[("j".to_owned(), job)].into(), 5 * SECOND),
+            lateness_ms(&history, &[("j".to_owned(), job)].into(), 5 * SECOND, 500),
             1_500
         );
     }

@@ -7,7 +7,7 @@ use super::process::installed;
 use super::{FaultContext, Outcome, carry_out, hdfs, machine, skipped};
 use crate::check::events::note;
 use crate::check::resources::{
-    HELD, HeldFault, JobPlacement, PLACEMENT, Placements, RESOURCES, STUCK, bound_ms, commit_times,
+    HELD, HeldFault, JobPlacement, PLACEMENT, Placements, RESOURCES, STUCK, commit_times,
 };
 use crate::cluster::{Start, resource_file};
 use crate::context::unix_time;
@@ -206,6 +206,7 @@ pub(super) fn install(tools: &FaultContext, step: u32, fault: &ResourceFault) ->
         fault: fault.clone(),
         node: node.clone(),
         owner,
+        checkpoint_ms: tools.cluster.context().checkpoint_ms(),
         during: since..since,
         killed: None,
         has_effect: false,
@@ -236,7 +237,7 @@ fn hold(tools: &FaultContext, held: &mut HeldFault, breakdown: &Breakdown) -> Re
     });
     tools.sleep(least_until.saturating_duration_since(Instant::now()));
     let since = context.now();
-    let longest = Duration::from_millis(bound_ms(&held.fault)) + OVERDUE;
+    let longest = Duration::from_millis(held.bound_ms()) + OVERDUE;
     held.has_recovered = retry(tools, longest, || have_committed(tools, since, COMMITS_DURING)).is_ok();
     held.during.end = context.now();
     held.has_effect = (breakdown.has_effect)();

@@ -11,8 +11,9 @@ use clap::Args;
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 
-/// The interval of checkpoints.
-pub const CHECKPOINT_MS: u64 = 500;
+/// The interval of checkpoints, and that on HDFS, whose servers share one JVM with the harness's reader.
+const CHECKPOINT_MS: u64 = 500;
+const HDFS_CHECKPOINT_MS: u64 = 2_000;
 /// How long a fault lasts that is to outlast the product's detection, although every job commits.
 const LINGERING_MS: u64 = 8_000;
 /// The share of the fault phase that each step has. A run drops the steps that do not fit.
@@ -237,7 +238,7 @@ fn swarm(seed: u64, options: &ResourceOptions) -> Swarm {
         workers: 3,
         slots: 4,
         snapshot_after_logs: 1000,
-        checkpoint_ms: CHECKPOINT_MS,
+        checkpoint_ms: if options.hdfs { HDFS_CHECKPOINT_MS } else { CHECKPOINT_MS },
         profile: options.profile.clone(),
         heartbeat_timeout_ms: 2000,
         storage,

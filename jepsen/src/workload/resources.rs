@@ -26,9 +26,8 @@ const JOBS: [(&str, NumberPath, u32); 3] = [
 const ROWS: u64 = 1_000_000_000;
 const ROWS_PER_SECOND: u64 = 16;
 const EDITS: &[Edit] = &[("'rows-per-second' = '16'", "'rows-per-second' = '17'")];
-/// Between two looks at the sinks, and so the precision of a measured pause.
-const LOOK: Duration = Duration::from_millis(200);
-const OBSERVE_MS: u64 = 1000;
+/// The reader's looks at the sinks in each interval of checkpoints, which give the precision of a measured pause.
+const LOOKS_PER_CHECKPOINT: u64 = 3;
 /// For a cancelled job to end, and for the observer.
 const ENDED: Duration = Duration::from_secs(45);
 
@@ -55,7 +54,7 @@ impl Workload for ResourcesWorkload {
         let params = values([
             ("snapshots", context.snapshot_url().into()),
             ("endpoint", context.snapshot_endpoint().into()),
-            ("period_ms", OBSERVE_MS.into()),
+            ("period_ms", (2 * context.checkpoint_ms()).into()),
         ]);
         let observer = self
             .observer
@@ -91,7 +90,7 @@ impl Workload for ResourcesWorkload {
     async fn run(&mut self, context: &RunContext) -> Result<()> {
         while !context.stopping() {
             look(context, &mut self.readers).await?;
-            tokio::time::sleep(LOOK).await;
+            tokio::time::sleep(Duration::from_millis(context.checkpoint_ms() / LOOKS_PER_CHECKPOINT)).await;
         }
         Ok(())
     }
