@@ -127,7 +127,12 @@ fn lateness_ms(history: &[Event], jobs: &Placements, before: Nanos, checkpoint_m
 impl HeldFault {
     /// The longest time without committed output, on a machine that never stalls.
     pub(crate) fn bound_ms(&self) -> u64 {
-        self.checkpoint_ms + if self.fault.is_of_worker() { WORKER_MS } else { LEADER_MS }
+        self.checkpoint_ms
+            + if self.fault.is_of_worker() {
+                WORKER_MS
+            } else {
+                LEADER_MS
+            }
     }
 
     fn may_restart(&self, job: &JobPlacement) -> bool {

@@ -238,7 +238,11 @@ fn swarm(seed: u64, options: &ResourceOptions) -> Swarm {
         workers: 3,
         slots: 4,
         snapshot_after_logs: 1000,
-        checkpoint_ms: if options.hdfs { HDFS_CHECKPOINT_MS } else { CHECKPOINT_MS },
+        checkpoint_ms: if options.hdfs {
+            HDFS_CHECKPOINT_MS
+        } else {
+            CHECKPOINT_MS
+        },
         profile: options.profile.clone(),
         heartbeat_timeout_ms: 2000,
         storage,

@@ -90,7 +90,10 @@ impl Workload for ResourcesWorkload {
     async fn run(&mut self, context: &RunContext) -> Result<()> {
         while !context.stopping() {
             look(context, &mut self.readers).await?;
-            tokio::time::sleep(Duration::from_millis(context.checkpoint_ms() / LOOKS_PER_CHECKPOINT)).await;
+            tokio::time::sleep(Duration::from_millis(
+                context.checkpoint_ms() / LOOKS_PER_CHECKPOINT,
+            ))
+            .await;
         }
         Ok(())
     }

@@ -1,6 +1,7 @@
 //! Places isolated jobs ([`Isolation`]) and other jobs on different workers. Only an isolated job waits for that. Another job
 //! shares its workers if no other slots are free, and has priority when both restart.
 
+use super::placing::fit;
 use super::{Ctx, assignment};
 use crate::isolation::Isolation;
 use crate::leader::placement::PlacementCandidate;
@@ -41,8 +42,14 @@ pub(super) fn separate(
         if has_free_slots(job, &own) {
             return Some(own);
         }
+        // Not among `all`: a faulty worker that the job is leaving is missing there, and is not worth a wait.
+        let alive = fit(ctx);
         let mut previous = assignment(job).iter();
-        let are_back = previous.all(|slot| all.iter().any(|c| c.resource_id == slot.resource_id));
+        let are_back = previous.all(|slot| {
+            alive
+                .iter()
+                .any(|(entry, _)| entry.resource_id == slot.resource_id)
+        });
         if waited_ms < isolation.wait_ms() || (waited_ms < RETURN_WAIT_MS && !are_back) {
             return None;
         }

@@ -4,7 +4,7 @@ use super::harness::{JOB, LeaderHarness};
 use crate::leader::input::FromWorker;
 use holdfast_common::{AttemptId, JobId, VertexId};
 use holdfast_machine::state::JobStatus;
-use holdfast_proto::control::{LargestState, MemoryReport, StoppedAttempt, TaskStatus};
+use holdfast_proto::control::{HungWork, LargestState, MemoryReport, StoppedAttempt, TaskStatus};
 use std::collections::BTreeSet;
 
 /// The fake workers never answer its deployment, so it only holds slots.
@@ -142,6 +142,29 @@ fn jobs_that_workers_died_under_get_workers_of_their_own() {
         own.len() == 1 && others.len() == 1 && own != others,
         "{own:?}, {others:?}"
     );
+}
+
+#[test]
+fn an_isolated_job_shares_a_healthy_worker_rather_than_stay_on_its_faulty_one() {
+    let mut harness = running(2, 4, &[OFTEN]);
+    harness.submit_as(NEIGHBOUR, 2, &[]);
+    for _ in 0..3 {
+        harness.advance(2000);
+        kill_its_worker(&mut harness);
+    }
+    harness.advance(2000);
+    let own = workers_of(&harness, JOB);
+    assert!(own.is_disjoint(&workers_of(&harness, NEIGHBOUR)));
+    for worker in harness
+        .workers
+        .iter_mut()
+        .filter(|worker| own.contains(&worker.name))
+    {
+        worker.health.hangs = vec![HungWork::Deployment, HungWork::Checkpoint];
+    }
+    harness.until(15_000, "it runs on the other worker", |w| {
+        w.status() == JobStatus::Running && workers_of(w, JOB).is_disjoint(&own)
+    });
 }
 
 #[test]
