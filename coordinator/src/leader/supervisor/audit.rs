@@ -26,8 +26,8 @@ const AUDITED_AGE_MS: u64 = 5_000;
 const SCRUB_STEP_EVERY_MS: u64 = 15_000;
 /// The first scrub begins so long after the job's or the leader's start.
 const SCRUB_FIRST_MS: u64 = 30_000;
-/// The pause between two scrubs.
-const SCRUB_EVERY_MS: u64 = 300_000;
+/// The pause between two scrubs. Each reads several times the state, whose transfer may cost money.
+const SCRUB_EVERY_MS: u64 = 6 * 3_600_000;
 
 /// What the last audit has found.
 #[derive(Debug, Default)]

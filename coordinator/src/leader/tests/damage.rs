@@ -175,13 +175,13 @@ fn a_missing_object_is_replaced_within_half_a_minute_whatever_the_interval() {
 
 #[test]
 fn a_corrupt_object_is_replaced_while_no_checkpoint_is_due() {
-    let mut harness = running("6 min");
-    harness.until(370_000, "a checkpoint", |w| {
+    let mut harness = running("100 s");
+    harness.until(110_000, "a checkpoint", |w| {
         w.job().checkpoint_stats.completed == 1
     });
     let corrupt = harness.job().latest_restorable().unwrap().clone();
     harness.corrupt.insert(corrupt.manifest_path.clone());
-    harness.until(330_000, "a whole checkpoint in its place", |w| {
+    harness.until(40_000, "a whole checkpoint in its place", |w| {
         w.job().checkpoint_stats.completed == 2 && !w.manifests.contains_key(&corrupt.manifest_path)
     });
     assert_eq!(harness.excluded.last().unwrap(), &[corrupt.manifest_path]);
