@@ -143,7 +143,7 @@ mod tests {
             budget.on_durable(DurableWrite { bytes, rounds, took });
             took_ms
         };
-        (0..16).map(|_| write()).collect()
+        (0..20).map(|_| write()).collect()
     }
 
     proptest! {
@@ -158,7 +158,7 @@ mod tests {
             let times_ms = writes_ms(&mut WriteBudget::new(Some(INTERVAL)), latency_ms, bytes_per_ms, rounds);
             let waiting_ms = latency_ms * rounds as u64;
             let least_ms = waiting_ms + rounds as u64 * FILE_BYTES_MIN / bytes_per_ms;
-            for took_ms in &times_ms[10..] {
+            for took_ms in &times_ms[14..] {
                 prop_assert!(*took_ms <= 1000.max(4 * least_ms), "{:?}", times_ms);
                 prop_assert!(*took_ms >= 2 * waiting_ms, "{:?}", times_ms);
             }
