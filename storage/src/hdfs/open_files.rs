@@ -4,7 +4,7 @@
 //! last block at all, and its adapter panics if it is asked to.
 
 use super::read::{HedgedFile, hedged};
-use super::threads::CallThread;
+use super::threads::{CallThread, without_panics};
 use bytes::Bytes;
 use futures::stream::BoxStream;
 use futures::{StreamExt, TryStreamExt};
@@ -106,7 +106,7 @@ struct OpenedHdfsFile {
 impl HedgedFile for OpenedHdfsFile {
     fn stream(&self, range: Range<usize>) -> BoxStream<'static, Result<Bytes>> {
         let bytes = self.reader.read_range_stream(range.start, range.len());
-        bytes.map_err(failed).boxed()
+        without_panics(bytes.map_err(failed).boxed())
     }
 
     async fn hedge(&self, range: Range<usize>) -> Option<Bytes> {

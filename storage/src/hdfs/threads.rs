@@ -9,6 +9,9 @@ use futures::future::BoxFuture;
 use futures::stream::BoxStream;
 use futures::{FutureExt, StreamExt};
 use object_store::Result;
+use std::panic::AssertUnwindSafe;
+
+const PANICKED: &str = "the HDFS client has panicked";
 
 /// Where the calls of a client run.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -41,9 +44,7 @@ impl CallThread {
                 let _ = answer.send(result);
             };
             runtime.clone().spawn_blocking(move || runtime.block_on(running));
-            answered
-                .await
-                .map_err(|_| failed("the HDFS client has panicked"))?
+            answered.await.map_err(|_| failed(PANICKED))?
         })
     }
 
@@ -64,6 +65,16 @@ impl CallThread {
     }
 }
 
+/// Ends a stream of the library with an error if it panics, as it does when a DataNode dies during the SASL handshake.
+pub(super) fn without_panics<T: Send + 'static>(
+    stream: BoxStream<'static, Result<T>>,
+) -> BoxStream<'static, Result<T>> {
+    let items = AssertUnwindSafe(stream).catch_unwind();
+    items
+        .map(|item| item.unwrap_or_else(|_| Err(failed(PANICKED))))
+        .boxed()
+}
+
 #[cfg(test)]
 mod tests {
     #![allow(clippy::unwrap_used)]
@@ -71,6 +82,20 @@ mod tests {
     use futures::TryStreamExt;
     use std::sync::mpsc::{RecvTimeoutError, channel};
     use std::time::Duration;
+
+    #[tokio::test]
+    async fn a_panic_of_the_library_is_an_error_of_its_call_or_stream() {
+        let step = |number: u8| {
+            assert!(number < 2, "no token");
+            Ok(number)
+        };
+        let call = CallThread::Own.run(async move { step(2) }).await;
+        assert!(call.unwrap_err().to_string().contains(PANICKED));
+        let mut stream = without_panics(futures::stream::iter(1..4).map(step).boxed());
+        assert_eq!(stream.try_next().await.unwrap(), Some(1));
+        let error = stream.try_next().await.unwrap_err();
+        assert!(error.to_string().contains(PANICKED));
+    }
 
     #[tokio::test]
     async fn a_call_that_blocks_keeps_its_deadline_and_ends_when_it_returns() {
