@@ -254,6 +254,27 @@ fn kafka_keys_of_a_changelog_stay_in_their_partitions_when_it_grows() {
 
 #[test]
 #[ignore = "needs Kafka"]
+fn kafka_loses_only_the_deleted_record_that_has_blocked_a_job() {
+    story("kafka-blocked", |kafka, cluster| {
+        let [input, output] = ["texts", "numbers"].map(|name| kafka.unique(name));
+        kafka.create(&input, 1)?;
+        kafka.produce(&input, ["0", "1", "x", "3"].map(|id| json!({ "id": id })))?;
+        let job = cluster.submit(&format!(
+            "{OFTEN} {} {} INSERT INTO o SELECT CAST(id AS INT) FROM i;",
+            table(&kafka.broker, "i (id STRING)", &input, EARLIEST),
+            table(&kafka.broker, "o (id INT)", &output, EXACT)
+        ))?;
+        let details = || cluster.rest().get(&format!("/v1/jobs/{}", job.0), LATER);
+        wait::until_true("a blocked job", LATER, || Ok(details()?.get("standstill").is_some()))?;
+        kafka.trim(&input, 3)?;
+        let values = kafka.wait_values(&output, 3)?;
+        ensure!(values == [r#"{"id":0}"#, r#"{"id":1}"#, r#"{"id":3}"#], "{values:?}");
+        Ok(())
+    });
+}
+
+#[test]
+#[ignore = "needs Kafka"]
 fn kafka_tells_of_deleted_records_and_bad_ones() {
     story("kafka-told", |kafka, cluster| {
         let [input, output] = ["trimmed", "rest"].map(|name| kafka.unique(name));

@@ -195,7 +195,18 @@ pub fn only_jobs_leave_a_slot(server: &mut Server) -> Result<()> {
     let slots = "SELECT count(*) FROM pg_replication_slots WHERE slot_name LIKE 'holdfast_query%'";
     ensure!(server.sql(slots)? == "1", "the query has no slot of its own");
     capture.stop();
-    wait::until_true("the slot to go", SOON, || Ok(server.sql(slots)? == "0"))
+    wait::until_true("the slot to go", SOON, || Ok(server.sql(slots)? == "0"))?;
+
+    let mut ended = job;
+    ended.options.insert("slot.name".to_owned(), "left".to_owned());
+    let source = registry.source(&ended)?;
+    server.sql("SELECT pg_create_logical_replication_slot('left', 'pgoutput')")?;
+    server.sql("INSERT INTO glanced VALUES (4, 4)")?;
+    let found = source.find_leftover()?;
+    ensure!(found.as_ref().is_some_and(|slot| slot.bytes > 0 && !slot.is_in_use), "{found:?}");
+    source.delete_leftover()?;
+    ensure!(source.find_leftover()?.is_none(), "the slot stays");
+    Ok(source.delete_leftover()?)
 }
 
 pub fn the_job_is_no_synchronous_standby(server: &mut Server) -> Result<()> {
