@@ -246,7 +246,10 @@ impl JobGraph {
                 inputs = output.clone().map(|output| vec![output]);
                 if let OperatorSpec::Sink(table) = &mut node.spec {
                     table.guarantee = guarantee_of(table, output.as_ref(), registry, may_hold);
-                    if table.descriptor.has_constraints {
+                    // A copy of a CDC table applies `TRUNCATE` itself, which needs its changes written.
+                    let is_copy =
+                        !table.guarantee.holds() && output.as_ref().is_some_and(|rows| rows.is_snapshot);
+                    if table.descriptor.has_constraints && !is_copy {
                         constrained.push(&mut table.guarantee);
                     }
                 }

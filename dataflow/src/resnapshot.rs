@@ -20,14 +20,6 @@ use std::sync::Arc;
 /// Calls [`crate::connector::Sink::truncate`] of each of a source's [`JobGraph::truncated_sinks`]. It blocks.
 pub type TruncateSinks = Arc<dyn Fn(&WrittenRows) -> Result<(), ConnectorError> + Send + Sync>;
 
-/// How many checkpoints must complete while a source emits nothing, until its rows are in the sinks' tables and no restore
-/// writes them again. The first may have been taken before the last row. A sink that holds its changes writes them only after
-/// the second.
-#[must_use]
-pub fn checkpoints_until_written(precedes_held_sink: bool) -> u8 {
-    2 + u8::from(precedes_held_sink)
-}
-
 /// The rows that a job has of a table. A sink's table is emptied only if it has exactly these.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct WrittenRows {
@@ -347,7 +339,7 @@ impl JobGraph {
             let calc = match &node.spec {
                 OperatorSpec::Source(source) => source.computed.as_ref(),
                 OperatorSpec::Calc(calc) if calc.filter.is_none() => Some(calc),
-                OperatorSpec::Sink(_) => None,
+                OperatorSpec::Sink(table) if !table.guarantee.holds() => None,
                 _ => return None,
             };
             projections.extend(calc.and_then(|calc| calc.projection.as_deref()));

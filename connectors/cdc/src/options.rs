@@ -342,7 +342,6 @@ impl CdcTable {
             retracts_by_key: !spec.primary_key.is_empty()
                 && (is_upsert || spec.retracts_by_key && changelog == Changelog::Retract),
             resnapshot: spec.resnapshot,
-            precedes_held_sink: spec.precedes_held_sink,
             zone: zone.map_err(|reason| options.invalid("server-time-zone", &format!("is an {reason}")))?,
             skipped_operations: skipped_operations(&options)?,
             checkpoints_delay: number(&options, "scan.lsn-commit.checkpoints-num-delay")?.unwrap_or(1),

@@ -12,14 +12,12 @@ use holdfast_dataflow::connector::{
 };
 use holdfast_dataflow::graph::TableSpec;
 use holdfast_dataflow::rejection::RowOrigins;
-use holdfast_dataflow::resnapshot::{
-    ResnapshotEffect, SnapshotMarker, TruncateSinks, checkpoints_until_written,
-};
+use holdfast_dataflow::resnapshot::{ResnapshotEffect, SnapshotMarker, TruncateSinks};
 use holdfast_runtime::io_pool;
 use std::sync::mpsc::{Receiver, TryRecvError, channel};
 use std::time::Duration;
 
-/// For three checkpoints with the default timeout. A job may also take no checkpoints at all.
+/// For two checkpoints, each above the default timeout. A job may also take no checkpoints at all.
 const CHECKPOINT_WAIT_MAX: Duration = Duration::from_secs(1800);
 const POLL_PAUSE: Duration = Duration::from_millis(50);
 
@@ -48,9 +46,8 @@ pub(super) struct TruncatingReader {
     /// The sinks that no state precedes, if there are any.
     sinks: Option<TruncateSinks>,
     phase: Phase,
-    /// Otherwise the sinks' tables have all rows before the position.
+    /// Otherwise the restored checkpoint has all rows before the position.
     has_emitted_rows: bool,
-    precedes_held_sink: bool,
 }
 
 impl TruncatingReader {
@@ -70,9 +67,7 @@ impl TruncatingReader {
             tally,
             sinks: None,
             phase: Phase::Reading,
-            // The sink writes the held changes of the restored checkpoint again.
-            has_emitted_rows: table.precedes_held_sink,
-            precedes_held_sink: table.precedes_held_sink,
+            has_emitted_rows: false,
         }
     }
 
@@ -114,10 +109,8 @@ impl TruncatingReader {
     fn wait(&self, is_needed: bool) -> CheckpointWait {
         CheckpointWait {
             since_ms: self.context.clock.now_ms(),
-            completions_left: match is_needed {
-                true => checkpoints_until_written(self.precedes_held_sink),
-                false => 0,
-            },
+            // The first checkpoint to complete may have been taken before.
+            completions_left: if is_needed { 2 } else { 0 },
         }
     }
 
@@ -149,7 +142,7 @@ impl TruncatingReader {
             return Ok(());
         }
         Err(ConnectorError::data(format!(
-            "table '{}' has a truncate event, which the sink applies between checkpoints, and too few have completed in {} \
+            "table '{}' has a truncate event, which the sink applies between checkpoints, and two have not completed in {} \
              min; check 'execution.checkpointing.interval' and `holdfast checkpoints`",
             self.table,
             CHECKPOINT_WAIT_MAX.as_secs() / 60

@@ -110,25 +110,6 @@ fn state_gets_one_marker_between_the_rows_in_every_format() {
 }
 
 #[test]
-fn a_sink_that_holds_its_changes_is_emptied_after_it_has_written_them() {
-    let mut input = Input::new(
-        "debezium-json",
-        ResnapshotEffect::Overwrites,
-        &[&*insert(1, "a"), TRUNCATE],
-    );
-    input.table.precedes_held_sink = true;
-    let (mut reader, requests) = input.copying_reader(Vec::new());
-    assert_eq!(read(&mut *reader), "1");
-    for checkpoint in 1..=3 {
-        assert_eq!(read(&mut *reader), "");
-        assert!(requests.try_recv().is_err());
-        reader.notify_checkpoint_complete(CheckpointId(checkpoint));
-    }
-    assert_eq!(read_something(&mut *reader), "Truncate");
-    assert_eq!(requests.try_recv().unwrap().count, 1);
-}
-
-#[test]
 fn a_sink_is_emptied_between_checkpoints_also_after_a_restart() {
     let delete = r#"{"op":"d","before":{"id":1}}"#;
     let lines = [

@@ -265,10 +265,15 @@ fn kafka_loses_only_the_deleted_record_that_has_blocked_a_job() {
             table(&kafka.broker, "o (id INT)", &output, EXACT)
         ))?;
         let details = || cluster.rest().get(&format!("/v1/jobs/{}", job.0), LATER);
-        wait::until_true("a blocked job", LATER, || Ok(details()?.get("standstill").is_some()))?;
+        wait::until_true("a blocked job", LATER, || {
+            Ok(details()?.get("standstill").is_some())
+        })?;
         kafka.trim(&input, 3)?;
         let values = kafka.wait_values(&output, 3)?;
-        ensure!(values == [r#"{"id":0}"#, r#"{"id":1}"#, r#"{"id":3}"#], "{values:?}");
+        ensure!(
+            values == [r#"{"id":0}"#, r#"{"id":1}"#, r#"{"id":3}"#],
+            "{values:?}"
+        );
         Ok(())
     });
 }

@@ -9,7 +9,7 @@ use super::merger::TableMerger;
 use super::route::TableRoute;
 use super::shape::{ChunkKey, SourceTableName, TableShape};
 use holdfast_dataflow::connector::ConnectorErrorKind;
-use holdfast_dataflow::resnapshot::{ResnapshotEffect, SnapshotMarker, checkpoints_until_written};
+use holdfast_dataflow::resnapshot::{ResnapshotEffect, SnapshotMarker};
 use std::cmp::Ordering;
 use std::rc::Rc;
 use std::time::Duration;
@@ -414,8 +414,7 @@ impl<'a, D: CdcDatabase, H: CdcHost<D::Position>> CdcFollower<'a, D, H> {
                 continue;
             };
             let (feed, count) = (&self.mergers[index].feed, rows.count);
-            // A sink writes the held changes of the restored checkpoint again.
-            if feed.subscription.has_delivered_rows || feed.table.precedes_held_sink {
+            if feed.subscription.has_delivered_rows {
                 self.await_checkpoint(index, name).await?;
             }
             self.host.truncate_sinks(index, rows).await.map_err(|error| {
@@ -441,10 +440,10 @@ impl<'a, D: CdcDatabase, H: CdcHost<D::Position>> CdcFollower<'a, D, H> {
         Ok(())
     }
 
-    /// Waits until a completed checkpoint has all that was delivered to a reader, and the sinks have written it.
+    /// Waits until a completed checkpoint has all that was delivered to a reader.
     async fn await_checkpoint(&self, index: usize, name: &SourceTableName) -> CdcResult<()> {
-        let checkpoints = checkpoints_until_written(self.mergers[index].feed.table.precedes_held_sink);
-        for _ in (0..checkpoints).filter(|_| !CdcBug::TruncateWithoutCheckpoint.is_seeded()) {
+        // The first one to complete may have been taken before.
+        for _ in (0..2).filter(|_| !CdcBug::TruncateWithoutCheckpoint.is_seeded()) {
             let deadline = self.host.elapsed() + CHECKPOINT_WAIT_MAX;
             let mut completed_when_drained = None;
             loop {

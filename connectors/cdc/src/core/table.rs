@@ -82,8 +82,6 @@ pub(crate) struct CdcTable {
     pub retracts_by_key: bool,
     /// What the job does with rows that it gets again.
     pub resnapshot: ResnapshotEffect,
-    /// Whether a sink of the job holds its changes until their checkpoint completes.
-    pub precedes_held_sink: bool,
     pub zone: Option<Zone>,
     /// The letters of `debezium.skipped.operations`.
     pub skipped_operations: Vec<u8>,

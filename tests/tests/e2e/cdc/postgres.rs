@@ -203,7 +203,12 @@ pub fn only_jobs_leave_a_slot(server: &mut Server) -> Result<()> {
     server.sql("SELECT pg_create_logical_replication_slot('left', 'pgoutput')")?;
     server.sql("INSERT INTO glanced VALUES (4, 4)")?;
     let found = source.find_leftover()?;
-    ensure!(found.as_ref().is_some_and(|slot| slot.bytes > 0 && !slot.is_in_use), "{found:?}");
+    ensure!(
+        found
+            .as_ref()
+            .is_some_and(|slot| slot.bytes > 0 && !slot.is_in_use),
+        "{found:?}"
+    );
     source.delete_leftover()?;
     ensure!(source.find_leftover()?.is_none(), "the slot stays");
     Ok(source.delete_leftover()?)
