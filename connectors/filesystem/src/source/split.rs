@@ -44,6 +44,8 @@ pub(super) struct FileSplit {
     seen: Option<(FileStat, u64)>,
     /// Monitored files: what the file looked like when the split ended before a bad last line without a line end.
     with_unfinished_line: Option<FileStat>,
+    /// Monitored files: it was closed before its end, or not opened by this reader yet.
+    pub(super) is_interrupted: bool,
     /// Unchanged for an interval: the file is at its end if that is a line's.
     unchanged: bool,
     /// Nothing will be appended, so the last line needs no line end.
@@ -76,6 +78,7 @@ impl FileSplit {
             is_dropped: false,
             seen: None,
             with_unfinished_line: None,
+            is_interrupted: true,
             unchanged: complete,
             complete,
             locator: None,
@@ -128,11 +131,14 @@ impl FileSplit {
         &mut self,
         stream: &TextStream,
         stat: FileStat,
+        started_ms: u64,
         now_ms: u64,
         interval: Duration,
     ) -> bool {
+        let is_as_restored = stream.is_plain() && self.found.is_none() && self.position.offset > 0 && (self.position.size, self.position.mtime_ns) == (stat.size, stat.mtime_ns);
         let since_ms = match self.seen {
             Some((seen, since_ms)) if seen == stat => since_ms,
+            None if is_as_restored => started_ms,
             _ => now_ms,
         };
         self.seen = Some((stat, since_ms));
@@ -153,8 +159,15 @@ impl FileSplit {
         self.complete = quiet_ms >= millis(wait);
         // Of an unchanged file everything was read but a line without its end. That may still become a row, which would be
         // late if the split were finished: event time waits for it, and no longer than this.
-        let half_a_line = self.unchanged && self.position.offset < stat.size;
+        let is_interrupted = std::mem::take(&mut self.is_interrupted);
+        let half_a_line = self.unchanged && !is_interrupted && self.position.offset < stat.size;
         self.complete || !half_a_line
+    }
+
+    /// Whether an interval has passed since the file was opened, so that opening it again can show that it is at its end.
+    pub(super) fn may_have_settled(&self, now_ms: u64, interval: Duration) -> bool {
+        let is_old = |(_, since_ms): (FileStat, u64)| now_ms.saturating_sub(since_ms) >= millis(interval);
+        !self.unchanged && self.seen.is_some_and(is_old)
     }
 
     /// Looks at the start of the file, wherever the split is in it.

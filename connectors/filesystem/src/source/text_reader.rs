@@ -68,6 +68,8 @@ pub(super) struct TextFileReader {
     parking: SplitParking<(usize, usize)>,
     /// Files at rest wait for the next scan: those that have grown are known before more is read, or their rows would be late.
     scans: ScanSchedule,
+    /// The time of the first poll, by the clock of `scans`.
+    started_ms: Option<u64>,
     /// The last poll has found something to do.
     has_backlog: bool,
     /// Of the last batch.
@@ -117,6 +119,7 @@ impl TextFileReader {
             readable: VecDeque::new(),
             parking: SplitParking::new(SOURCE_FILES_OPEN_MAX),
             scans: ScanSchedule::default(),
+            started_ms: None,
             has_backlog: false,
             origins: None,
             changed: None,
@@ -225,6 +228,7 @@ impl TextFileReader {
             let first: Vec<_> = first.collect();
             match self.parking.step(&first, self.readable.len()) {
                 Some(ParkingStep::Park((index, _))) => {
+                    self.splits[index].is_interrupted |= self.open.contains_key(&index);
                     self.rest(index);
                     if let Some(changed) = &mut self.changed {
                         changed.insert(index);
@@ -292,7 +296,8 @@ impl TextFileReader {
             return Ok(false);
         }
         let (mut stream, stat) = opened?;
-        if !split.observe(&stream, stat, self.scans.now_ms(), interval) {
+        let now_ms = self.scans.now_ms();
+        if !split.observe(&stream, stat, self.started_ms.unwrap_or(now_ms), now_ms, interval) {
             self.unqueue(index);
             return Ok(false);
         }
@@ -581,6 +586,7 @@ impl TextFileReader {
             self.queue_unfinished();
             self.scans.scanned(self.context.clock.now_ms(), interval);
         }
+        self.started_ms.get_or_insert(self.scans.now_ms());
         self.has_backlog = true;
         if let Some(index) = self.finished.pop_front() {
             return Ok(SourcePoll::SplitFinished(index));
@@ -613,6 +619,12 @@ impl TextFileReader {
         match (step, self.table.monitor) {
             (ReadProgress::More, _) => {}
             (ReadProgress::Truncate, _) => return Ok(SourcePoll::Marker(SnapshotMarker::Truncate)),
+            // Its group would otherwise wait for the next scan at the end of every file of a backlog.
+            (ReadProgress::Idle, Some(interval))
+                if demand(0).is_aligned && self.splits[index].may_have_settled(self.scans.now_ms(), interval) =>
+            {
+                self.close(index);
+            }
             (ReadProgress::Idle, Some(_)) => self.rest(index),
             (ReadProgress::UnfinishedLine(reason), _) => {
                 let what =

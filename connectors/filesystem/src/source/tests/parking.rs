@@ -22,6 +22,7 @@ fn read_aligned(source: &FileSource, rows: usize) -> (Vec<i64>, usize) {
     let mut names = reader.splits();
     let mut marks: BTreeMap<String, i64> = names.iter().map(|name| (name.clone(), i64::MIN)).collect();
     let (mut ids, mut ahead_max, mut is_restored) = (Vec::new(), 0, false);
+    let mut waits = 0;
     while ids.len() < rows {
         if ids.len() > rows / 2 && !std::mem::replace(&mut is_restored, true) {
             reader = harness.open(source, (0, 1), &reader.snapshot().unwrap()).unwrap();
@@ -43,7 +44,11 @@ fn read_aligned(source: &FileSource, rows: usize) -> (Vec<i64>, usize) {
                 marks.insert(names[batch.split].clone(), ids[ids.len() - 1]);
             }
             SourcePoll::SplitFinished(split) => _ = marks.remove(&names[split]),
-            SourcePoll::Pending(wait) => assert!(wait.is_zero()),
+            SourcePoll::Pending(wait) => {
+                waits += usize::from(!wait.is_zero());
+                assert!(waits <= 6, "it waits for a scan after {} rows", ids.len());
+                harness.pass_ms(wait.as_millis() as u64);
+            }
             other => panic!("{other:?} after {} rows", ids.len()),
         }
     }
@@ -65,6 +70,17 @@ fn the_watermark_advances_through_consecutive_files_in_any_order_of_their_names(
     let (ids, ahead_max) = read_aligned(&source(dir.path(), &[]), 3000);
     assert_eq!(ids, Vec::from_iter(0..3000));
     assert!(ahead_max <= 200, "{ahead_max} rows");
+}
+
+#[test]
+fn a_monitored_backlog_does_not_wait_for_a_scan_at_each_file() {
+    let dir = TempDir::new().unwrap();
+    for file in 0..100 {
+        std::fs::write(dir.path().join(file.to_string()), lines(file * 20..file * 20 + 20)).unwrap();
+    }
+    let (ids, ahead_max) = read_aligned(&source(dir.path(), &[("source.monitor-interval", "1 s")]), 2000);
+    assert_eq!(ids, Vec::from_iter(0..2000));
+    assert!(ahead_max <= 500, "{ahead_max} rows");
 }
 
 #[test]
