@@ -135,7 +135,10 @@ impl FileSplit {
         now_ms: u64,
         interval: Duration,
     ) -> bool {
-        let is_as_restored = stream.is_plain() && self.found.is_none() && self.position.offset > 0 && (self.position.size, self.position.mtime_ns) == (stat.size, stat.mtime_ns);
+        let is_as_restored = stream.is_plain()
+            && self.found.is_none()
+            && self.position.offset > 0
+            && (self.position.size, self.position.mtime_ns) == (stat.size, stat.mtime_ns);
         let since_ms = match self.seen {
             Some((seen, since_ms)) if seen == stat => since_ms,
             None if is_as_restored => started_ms,

@@ -621,7 +621,8 @@ impl TextFileReader {
             (ReadProgress::Truncate, _) => return Ok(SourcePoll::Marker(SnapshotMarker::Truncate)),
             // Its group would otherwise wait for the next scan at the end of every file of a backlog.
             (ReadProgress::Idle, Some(interval))
-                if demand(0).is_aligned && self.splits[index].may_have_settled(self.scans.now_ms(), interval) =>
+                if demand(0).is_aligned
+                    && self.splits[index].may_have_settled(self.scans.now_ms(), interval) =>
             {
                 self.close(index);
             }

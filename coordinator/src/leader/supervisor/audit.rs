@@ -25,7 +25,7 @@ const AUDITED_AGE_MS: u64 = 5_000;
 /// The pause between two steps of a scrub.
 const SCRUB_STEP_EVERY_MS: u64 = 15_000;
 /// The first scrub begins so long after the job's or the leader's start.
-const SCRUB_FIRST_MS: u64 = 30_000;
+const SCRUB_FIRST_MS: u64 = 60_000;
 /// The pause between two scrubs. Each reads several times the state, whose transfer may cost money.
 const SCRUB_EVERY_MS: u64 = 6 * 3_600_000;
 

@@ -76,7 +76,11 @@ fn the_watermark_advances_through_consecutive_files_in_any_order_of_their_names(
 fn a_monitored_backlog_does_not_wait_for_a_scan_at_each_file() {
     let dir = TempDir::new().unwrap();
     for file in 0..100 {
-        std::fs::write(dir.path().join(file.to_string()), lines(file * 20..file * 20 + 20)).unwrap();
+        std::fs::write(
+            dir.path().join(file.to_string()),
+            lines(file * 20..file * 20 + 20),
+        )
+        .unwrap();
     }
     let (ids, ahead_max) = read_aligned(&source(dir.path(), &[("source.monitor-interval", "1 s")]), 2000);
     assert_eq!(ids, Vec::from_iter(0..2000));
