@@ -16,6 +16,8 @@ use std::time::Duration;
 
 /// A slow disk syncs a file in less.
 const HUNG_AFTER: Duration = Duration::from_secs(5);
+/// The same for a deployment of a job that already has a hung call here: it has probably met the same mount.
+const HUNG_AGAIN_AFTER: Duration = Duration::from_secs(1);
 /// Of an error in a heartbeat.
 const ERROR_CHARS_MAX: usize = 400;
 /// The errors that a file system reports, and a connection does not.
@@ -43,7 +45,7 @@ impl FaultReporter {
     /// For the next heartbeat.
     pub(crate) fn take(&self) -> Vec<JobFault> {
         let mut longest: BTreeMap<JobCall, Duration> = BTreeMap::new();
-        for (call, hung_for) in hung_calls::hung(HUNG_AFTER) {
+        for (call, hung_for) in reported(&hung_calls::hung(HUNG_AGAIN_AFTER)) {
             let known = longest.entry(call).or_default();
             *known = hung_for.max(*known);
         }
@@ -61,6 +63,19 @@ impl FaultReporter {
             .chain(std::mem::take(&mut *self.0.lock()).into_values())
             .collect()
     }
+}
+
+/// Those of the blocked calls that count as hung.
+fn reported(blocked: &[(JobCall, Duration)]) -> Vec<(JobCall, Duration)> {
+    let has_hung = |job: JobId| {
+        blocked
+            .iter()
+            .any(|(call, time)| call.job == job && *time >= HUNG_AFTER)
+    };
+    let is_hung = |(call, time): &(JobCall, Duration)| {
+        *time >= HUNG_AFTER || (call.kind == CallKind::Deployment && has_hung(call.job))
+    };
+    blocked.iter().copied().filter(is_hung).collect()
 }
 
 fn fault_of(job: JobId, attempt: AttemptId) -> JobFault {
@@ -142,6 +157,25 @@ mod tests {
             let error = ConnectorError::io("failed".to_owned()).caused_by(std::io::Error::from(errno));
             assert_eq!(is_of_connector_disk(&error), expected, "{errno}");
         }
+    }
+
+    #[test]
+    fn a_deployment_counts_as_hung_sooner_beside_a_hung_call_of_its_job() {
+        let blocked = |job, kind, time| {
+            let call = JobCall {
+                job: JobId(job),
+                attempt: AttemptId(1),
+                kind,
+            };
+            (call, time)
+        };
+        let calls = [
+            blocked(1, CallKind::Commit, HUNG_AFTER),
+            blocked(1, CallKind::Deployment, HUNG_AGAIN_AFTER),
+            blocked(1, CallKind::Checkpoint, HUNG_AGAIN_AFTER),
+            blocked(2, CallKind::Deployment, HUNG_AGAIN_AFTER),
+        ];
+        assert_eq!(reported(&calls), calls[..2]);
     }
 
     #[test]

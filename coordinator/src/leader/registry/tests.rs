@@ -227,17 +227,11 @@ fn a_starved_leader_does_not_count_its_own_stalls() {
 fn a_leader_whose_claim_was_slow_waits_longer_for_its_workers() {
     for (is_refused, lost_ms) in [(false, 10_000), (true, 8_000)] {
         let mut registry = WorkerRegistry::new(200, 2000).after_claim(4_000);
-        let worker = RegisteredWorker {
-            resource_id: "w1".into(),
-            incarnation: Incarnation(1),
-            data_addr: "127.0.0.1:1".into(),
-            slots: 1,
-            version: String::new(),
-            pid: 1,
-            registered_ms: 0,
-        };
-        registry.expect(&worker, 0);
+        registry.expect(&logged("w1", 1), 0);
         registry.redialed(Incarnation(1), is_refused);
+        registry.expect(&logged("w2", 2), 0);
+        registry.attach(hello("w2", 2, 10), 0, 0);
+        registry.on_message(10, lost_ms - 1, 0);
         assert!(registry.tick(lost_ms - 1).is_empty());
         assert!(is_lost(&registry.tick(lost_ms), 1));
     }

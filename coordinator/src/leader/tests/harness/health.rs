@@ -158,7 +158,18 @@ impl FakeHealth {
             self.cpu_ms += 2 * percent;
         }
         self.stalled_ms += 2 * self.stalled_percent;
-        let hung = self.hung.iter().filter(|hung| now_ms >= hung.since_ms + 5_000);
+        let has_hung = self.hung.iter().any(|hung| now_ms >= hung.since_ms + 5_000);
+        let after_ms = |work: HungWork| {
+            if has_hung && work == HungWork::Deployment {
+                1_000
+            } else {
+                5_000
+            }
+        };
+        let hung = self
+            .hung
+            .iter()
+            .filter(|hung| now_ms >= hung.since_ms + after_ms(hung.work));
         let hung = hung.map(|hung| JobFault {
             hung: hung.work.into(),
             hung_ms: now_ms - hung.since_ms,
