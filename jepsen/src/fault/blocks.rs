@@ -1,5 +1,5 @@
-//! The operator of a run under slow faults or with broken resources: records which workers the leader blocks, and lifts the blocks whenever no fault
-//! lasts. A job would otherwise find no unblocked worker to move to.
+//! The operator of a run under slow faults or with broken resources: records which workers the leader blocks, and lifts the
+//! blocks whenever no fault lasts. A job would otherwise find no unblocked worker to move to.
 
 use super::FaultContext;
 use crate::check::events::note;

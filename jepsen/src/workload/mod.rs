@@ -79,8 +79,8 @@ pub const STATEFUL: [&str; 11] = [
     "sort",
 ];
 
-/// All workloads but `kafka` and `debezium`, whose plans need brokers, and `slow`, `resources`, `sinks` and `administrator`, which need
-/// plans of their own.
+/// All workloads but `kafka` and `debezium`, whose plans need brokers, and `slow`, `resources`, `sinks` and `administrator`,
+/// which need plans of their own.
 ///
 /// - `register` writes, compares and reads keys; `jobs` submits and cancels jobs, and repeats requests.
 /// - `eos` runs jobs of numbered rows, plain and in windows; `files` reads them from sixteen growing files and cancels jobs at

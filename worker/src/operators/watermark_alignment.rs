@@ -35,7 +35,7 @@ pub struct AlignmentGroups {
 
 /// Where a subtask is in its group.
 #[derive(Clone, Copy, PartialEq, Eq)]
-enum GroupPlace {
+enum AlignmentPlace {
     /// The group waits for it.
     Last,
     /// It is within its drift, idle or finished.
@@ -46,16 +46,16 @@ enum GroupPlace {
 /// The subtasks that read from one connection.
 #[derive(Default)]
 struct SharedConnection {
-    members: Mutex<Vec<(GroupPlace, Wake)>>,
+    members: Mutex<Vec<(AlignmentPlace, Wake)>>,
     is_paused: AtomicBool,
 }
 
 impl SharedConnection {
-    fn set_place(&self, member: usize, place: GroupPlace) {
+    fn set_place(&self, member: usize, place: AlignmentPlace) {
         let mut members = self.members.lock();
         members[member].0 = place;
-        let has = |wanted: GroupPlace| members.iter().any(|(place, _)| *place == wanted);
-        let is_paused = has(GroupPlace::Ahead) && !has(GroupPlace::Last);
+        let has = |wanted: AlignmentPlace| members.iter().any(|(place, _)| *place == wanted);
+        let is_paused = has(AlignmentPlace::Ahead) && !has(AlignmentPlace::Last);
         if self.is_paused.swap(is_paused, Relaxed) != is_paused {
             members.iter().for_each(|(_, wake)| wake.wake());
         }
@@ -66,7 +66,7 @@ impl SharedConnection {
 struct ConnectionShare {
     connection: Arc<SharedConnection>,
     member: usize,
-    place: GroupPlace,
+    place: AlignmentPlace,
 }
 
 struct AlignmentGroup {
@@ -163,7 +163,7 @@ impl AlignmentGroups {
         let share = connection.map(|id| {
             let connection = Arc::clone(self.connections.lock().entry(id).or_default());
             let mut members = connection.members.lock();
-            let (member, place) = (members.len(), GroupPlace::Within);
+            let (member, place) = (members.len(), AlignmentPlace::Within);
             members.push((place, wake.clone()));
             drop(members);
             ConnectionShare {
@@ -255,10 +255,10 @@ impl AlignedSubtask {
         };
         let least_ms = self.group.least_ms.load(Relaxed);
         let place = match self.position_ms {
-            END_WATERMARK => GroupPlace::Within,
-            position_ms if position_ms <= least_ms => GroupPlace::Last,
-            _ if watermark_ms > least_ms.saturating_add(drift_ms) => GroupPlace::Ahead,
-            _ => GroupPlace::Within,
+            END_WATERMARK => AlignmentPlace::Within,
+            position_ms if position_ms <= least_ms => AlignmentPlace::Last,
+            _ if watermark_ms > least_ms.saturating_add(drift_ms) => AlignmentPlace::Ahead,
+            _ => AlignmentPlace::Within,
         };
         if std::mem::replace(&mut share.place, place) != place {
             share.connection.set_place(share.member, place);

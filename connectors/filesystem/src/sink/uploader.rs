@@ -25,14 +25,14 @@ const BUDGETS_MAX: u64 = 4;
 /// Below this size it is never full, so that the checkpoints of an outage are declined with their reason.
 const FULL_BYTES_MIN: u64 = 64 << 20;
 
-enum UploadState {
+enum FileUpload {
     Waiting(ClosedPart),
     /// With the file's record.
     Done(Vec<u8>),
 }
 
 struct QueuedUpload {
-    state: UploadState,
+    state: FileUpload,
     /// The first barrier after the file's rows, once it has come.
     barrier: Option<CheckpointId>,
 }
@@ -58,8 +58,8 @@ struct UploadQueue {
 impl UploadQueue {
     fn waiting(&self) -> impl Iterator<Item = (&ClosedPart, Option<CheckpointId>)> {
         self.uploads.values().filter_map(|upload| match &upload.state {
-            UploadState::Waiting(file) => Some((file, upload.barrier)),
-            UploadState::Done(_) => None,
+            FileUpload::Waiting(file) => Some((file, upload.barrier)),
+            FileUpload::Done(_) => None,
         })
     }
 
@@ -114,7 +114,7 @@ impl Uploader {
         for file in files {
             queue.waiting_bytes += file.part.row_bytes;
             queue.waiting_files += 1;
-            let (number, state) = (file.part.number, UploadState::Waiting(file));
+            let (number, state) = (file.part.number, FileUpload::Waiting(file));
             queue.uploads.insert(number, QueuedUpload { state, barrier });
         }
         for upload in queue.uploads.values_mut() {
@@ -173,8 +173,8 @@ impl Uploader {
             |_: &u64, upload: &mut QueuedUpload| upload.barrier.is_some_and(|own| own <= checkpoint);
         let covered = queue.uploads.extract_if(.., is_covered);
         let committables = covered.filter_map(|(_, upload)| match upload.state {
-            UploadState::Waiting(_) => None,
-            UploadState::Done(data) => Some(Committable {
+            FileUpload::Waiting(_) => None,
+            FileUpload::Done(data) => Some(Committable {
                 checkpoint: upload.barrier?,
                 subtask: self.context.subtask,
                 deadline: None,
@@ -204,7 +204,7 @@ impl Uploader {
         for (file, result) in files.iter().zip(results) {
             match (result, queue.uploads.get_mut(&file.part.number)) {
                 (Ok(record), Some(upload)) => {
-                    upload.state = UploadState::Done(record);
+                    upload.state = FileUpload::Done(record);
                     queue.waiting_bytes -= file.part.row_bytes;
                     queue.waiting_files -= 1;
                 }

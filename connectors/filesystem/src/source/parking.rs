@@ -1,7 +1,8 @@
 //! Chooses the files that a reader keeps open under watermark alignment, if it has more than it can open. Pure.
 //!
 //! A file that is not begun has no watermark, so event time would wait until the last file is open. The reader therefore
-//! begins every file first. It *parks* the files that are furthest ahead, which closes them, and resumes each when its time comes.
+//! begins every file first. It *parks* the files that are furthest ahead, which closes them, and resumes each when its time
+//! comes.
 
 use holdfast_dataflow::connector::SplitDemand;
 use std::collections::BTreeSet;
@@ -79,7 +80,8 @@ impl<Id: Copy + Ord> SplitParking<Id> {
             self.resumed.insert(id);
             return Some(ParkingStep::Resume(id));
         }
-        // Files that overlap in time take turns of one drift. Reading a file from its beginning for each turn would cost too much.
+        // Files that overlap in time take turns of one drift. Reading a file from its beginning for each turn would cost too
+        // much.
         let is_paused = least.is_some_and(|least| least.is_paused);
         let may_park = |split: &&OpenSplit<Id>| {
             has_unopened || !self.resumed.contains(&split.id) || (is_paused && split.is_seekable)
