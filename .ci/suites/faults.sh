@@ -16,7 +16,8 @@ slice() {
     step "faults: coordinators only, without root" faults run --seed 500 --seconds 10 --loopback --workloads register,eos \
         --faults "$of_coordinators"
     step "faults: ZooKeeper's clients" faults run --seed 600 --seconds 10 --workloads zookeeper --faults "$of_zookeeper"
-    step "faults: broken resources" faults resources --seed 1 --steps 2 --kill-percent 0 \
+    # Side by side, since both mostly wait. Each of the two seeds draws one of the faults.
+    step "faults: broken resources" faults resources --seed 5 --runs 2 --clusters 2 --steps 1 --kill-percent 0 \
         --faults leader-snapshot-storage-fail,worker-output-hang
     case $(in_turn first second) in
     first)
@@ -49,7 +50,7 @@ soak() {
     step "faults: corrupt checkpoints" faults run --seed 302 --seconds 25 --faults flip-checkpoint --workloads eos,catalogue
     step "faults: ZooKeeper's clients" faults run --seed "$seed" --workloads zookeeper --faults "$of_zookeeper"
     step "faults: slow members" faults slow --seed "$seed" --runs 4
-    step "faults: 500 broken resources" faults resources --seed "$seed" --runs 40 --until-faults 500 --clusters 5 --profile relaxed
+    step "faults: 500 broken resources" faults resources --seed "$seed" --runs 40 --until-faults 500 --clusters 4 --profile relaxed
     step "faults: Kafka" faults kafka --seed "$seed" --seconds 150 --burst 9
     step "faults: Kafka with operations" faults kafka --seed "$seed" --brokers 1 --seconds 60 --operations
     soak_stateful hashmap

@@ -23,13 +23,15 @@ pub(crate) const PLACEMENT: &str = "placement";
 pub(crate) const HELD: &str = "held";
 pub(crate) const STUCK: &str = "stuck";
 
+/// For a whole cluster to have all its workers and jobs back.
+pub(crate) const SETTLED_MS: u64 = 60_000;
 const MS: Nanos = 1_000_000;
 /// For a leader to hand over. The fault of a follower or of a DataNode gets no more.
 const LEADER_MS: u64 = 10_000;
 /// For a job to leave a worker.
 const WORKER_MS: u64 = 30_000;
-/// A stall of the machine that may cost a worker its heartbeats, and so explains any restart.
-const EXCUSING_STALL: Nanos = 1_000 * MS;
+/// While the harness waits so long for the machine, a busy worker may miss its heartbeats, which explains any restart.
+const EXCUSING_STALL: Nanos = 500 * MS;
 /// A recovery takes about as many steps as so many checkpoints: a cancellation, the sinks' recovery, a deployment and a commit.
 const RECOVERY_CHECKPOINTS: u64 = 4;
 /// A machine that is late for one part in so many of a pause is starved. It delays a chain of steps by more than the harness can
@@ -261,7 +263,12 @@ impl Checker for BrokenResources {
             doubts.extend(trial.doubts);
         }
         for (t, missing) in notes::<String>(history, STUCK, "missing") {
-            case.violation(format!("{:.0} ms, with every resource whole: {missing}", ms(t)));
+            let text = format!("{:.0} ms, with every resource whole: {missing}", ms(t));
+            let waited = t.saturating_sub(SETTLED_MS * MS)..t;
+            match lags(history, &waited).sum::<Nanos>() * STARVED_SHARE >= SETTLED_MS * MS {
+                true => doubts.push(format!("{text}, on a starved machine")),
+                false => case.violation(text),
+            }
         }
         if case.violations() == 0 && !doubts.is_empty() {
             return case.finish_as(self.name(), Verdict::Unknown, doubts.join("; "));

@@ -25,7 +25,7 @@ const LOOK: Duration = Duration::from_millis(10);
 const ASK: Duration = Duration::from_millis(50);
 /// So many times less often where clusters run side by side.
 const SELDOM: u32 = 8;
-/// How long an answer may take.
+/// How long an answer may take, or four periods if that is longer.
 const ANSWER: Duration = Duration::from_millis(300);
 /// After how long a process that ended by itself is started again, as a service manager does.
 const AGAIN: Duration = Duration::from_millis(300);
@@ -133,10 +133,12 @@ fn is_worth_recording(line: &str) -> bool {
 }
 
 fn ask(shared: &Shared, name: &str, rest: SocketAddr, period: Duration) {
+    let timeout = ANSWER.max(4 * period);
     let mut known = (0, None, String::new());
     while !shared.stop.load(Ordering::Relaxed) {
         std::thread::sleep(period);
-        let Ok((200, body)) = send_blocking(rest, &HttpRequest::get("/v1/cluster?stale=true"), ANSWER) else {
+        let Ok((200, body)) = send_blocking(rest, &HttpRequest::get("/v1/cluster?stale=true"), timeout)
+        else {
             continue;
         };
         let Some(status) = read_status(&body, shared.context.now()) else {

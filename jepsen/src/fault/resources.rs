@@ -7,7 +7,7 @@ use super::process::installed;
 use super::{FaultContext, Outcome, carry_out, hdfs, machine, skipped};
 use crate::check::events::note;
 use crate::check::resources::{
-    HELD, HeldFault, JobPlacement, PLACEMENT, Placements, RESOURCES, STUCK, commit_times,
+    HELD, HeldFault, JobPlacement, PLACEMENT, Placements, RESOURCES, SETTLED_MS, STUCK, commit_times,
 };
 use crate::cluster::{Start, resource_file};
 use crate::context::unix_time;
@@ -25,8 +25,7 @@ const ANSWER: Duration = Duration::from_secs(2);
 const MET: Duration = Duration::from_secs(5);
 /// How long a fault outlasts its bound if a job does not recover. The allowance for the machine has to fit in.
 const OVERDUE: Duration = Duration::from_secs(25);
-/// For a whole cluster to have all its workers and jobs back.
-const SETTLED: Duration = Duration::from_secs(60);
+const SETTLED: Duration = Duration::from_millis(SETTLED_MS);
 /// So many looks of the reader must find new output of a job during a fault. Two of them can belong to a commit that was under
 /// way before it.
 const COMMITS_DURING: usize = 4;

@@ -292,6 +292,13 @@ mod tests {
     }
 
     #[test]
+    fn the_two_seeds_of_the_slice_draw_both_of_its_faults() {
+        let asked = options(&["leader-snapshot-storage-fail", "worker-output-hang"], 1, false);
+        let drawn = [5, 6].map(|seed| draw(seed, &asked).unwrap().steps.remove(0).name);
+        assert_eq!(drawn.to_vec(), asked.faults);
+    }
+
+    #[test]
     fn a_plan_has_the_faults_that_are_asked_for_and_survives_its_file() {
         let asked = options(&["leader-log-hang", "worker-output-fail"], 5, false);
         assert!(names(&asked).iter().eq(&asked.faults));

@@ -84,7 +84,7 @@ pub const MUTANTS: &[Mutant] = &[
     ),
     mutant(
         "stale-attempt-accepted",
-        529,
+        823,
         &[
             "no-row-twice",
             "no-older-attempt-is-obeyed",
