@@ -156,20 +156,37 @@ pub fn read_logs(logs: &[PathBuf]) -> Result<String> {
     Ok(text)
 }
 
-/// As [`printed_rows`], from the text of the logs.
-pub fn final_rows(identifier: &str, log: &str) -> BTreeMap<String, i64> {
-    let mut rows = BTreeMap::new();
-    for line in log.lines() {
+/// The changes that a `print` sink with this identifier has logged: whether each adds its row, and the row.
+fn printed_changes<'a>(identifier: &str, log: &'a str) -> impl Iterator<Item = (bool, &'a str)> {
+    log.lines().filter_map(move |line| {
         // The subtask's number is missing if there is only one.
         let printed = line
             .strip_prefix(identifier)
-            .filter(|rest| rest.starts_with([':', '>']));
-        if let Some((kind, row)) = printed.and_then(|line| line.split_once("> ")?.1.split_at_checked(2)) {
-            *rows.entry(row.to_owned()).or_default() += if kind.starts_with('+') { 1 } else { -1 };
-        }
+            .filter(|rest| rest.starts_with([':', '>']))?;
+        let (kind, row) = printed.split_once("> ")?.1.split_at_checked(2)?;
+        Some((kind.starts_with('+'), row))
+    })
+}
+
+/// As [`printed_rows`], from the text of the logs.
+pub fn final_rows(identifier: &str, log: &str) -> BTreeMap<String, i64> {
+    let mut rows = BTreeMap::new();
+    for (adds, row) in printed_changes(identifier, log) {
+        *rows.entry(row.to_owned()).or_default() += if adds { 1 } else { -1 };
     }
     rows.retain(|_, count| *count != 0);
     rows
+}
+
+/// As [`final_rows`] for upserts, which replace the row that has the same values in the columns `key`.
+pub fn upserted_rows(identifier: &str, log: &str, key: &[usize]) -> BTreeMap<String, i64> {
+    let mut rows = BTreeMap::new();
+    for (adds, row) in printed_changes(identifier, log) {
+        let values: Vec<_> = key.iter().map(|column| row.split(", ").nth(*column)).collect();
+        rows.insert(values, adds.then_some(row));
+    }
+    let live = rows.into_values().flatten();
+    live.map(|row| (row.to_owned(), 1)).collect()
 }
 
 /// The complete lines appended to a file since the last poll. A truncated file is read from its beginning.
@@ -241,5 +258,12 @@ mod tests {
         let log = "q1:1> +I[7, 1]\nWARN something\nq1:2> +I[5]\nq1:1> -U[7, 1]\nq1:1> +U[7, 2]\nq11:1> +I[9]\nq1> +I[5]\n";
         let expected = [("[5]".to_owned(), 2), ("[7, 2]".to_owned(), 1)];
         assert_eq!(final_rows("q1", log), expected.into());
+    }
+
+    #[test]
+    fn an_upsert_replaces_the_row_of_its_key() {
+        let log = "q9> +I[7, 1]\nq9> +I[8, 1]\nq9> +U[7, 2]\nq9> +I[9, 1]\nq9> -D[9, 1]\nq9> -U[8, 1]\nq9> +U[8, 3]\n";
+        let expected = [("[7, 2]".to_owned(), 1), ("[8, 3]".to_owned(), 1)];
+        assert_eq!(upserted_rows("q9", log, &[0]), expected.into());
     }
 }

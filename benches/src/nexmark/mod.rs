@@ -7,7 +7,7 @@ mod rates;
 
 use crate::rounds::Bench;
 use crate::system::{JobCost, PeerArgs, Setup, System, names};
-use crate::watch::printed_rows;
+use crate::watch::{final_rows, read_logs, upserted_rows};
 use anyhow::{Context, Result, ensure};
 use input::{InputShape, NexmarkInput};
 use queries::{NexmarkQuery, QUERIES};
@@ -218,7 +218,11 @@ fn measure_query(
 fn compare(ours: &mut System, theirs: &mut System, query: &NexmarkQuery, input: &NexmarkInput) -> Result<()> {
     let results = |system: &mut System| {
         system.run_to_end(&query.script(input, true), query.rows(input))?;
-        printed_rows(query.name, &system.logs()?)
+        let log = read_logs(&system.logs()?)?;
+        anyhow::Ok(match query.upsert_key().filter(|_| system.is_flink()) {
+            Some(key) => upserted_rows(query.name, &log, key),
+            None => final_rows(query.name, &log),
+        })
     };
     let ours = results(ours)?;
     let theirs = results(theirs)?;

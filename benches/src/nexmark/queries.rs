@@ -22,6 +22,16 @@ impl NexmarkQuery {
         self.name.starts_with('q')
     }
 
+    /// The key columns of a Top-N's or a deduplication's results, whose updates Flink may print without `-U`.
+    pub fn upsert_key(&self) -> Option<&'static [usize]> {
+        match self.name {
+            "q9" => Some(&[0]),
+            "q18" => Some(&[0, 1]),
+            "q19" => Some(&[0, 7]),
+            _ => None,
+        }
+    }
+
     /// The rows that it reads.
     pub fn rows(&self, input: &NexmarkInput) -> u64 {
         self.tables.iter().map(|table| input.rows(*table)).sum()
