@@ -10,6 +10,7 @@ use arrow::array::{Array, ArrayRef, AsArray, ListArray, MapArray, StructArray};
 use arrow::buffer::{Buffer, NullBuffer, OffsetBuffer};
 use arrow::datatypes::{DataType, FieldRef};
 use holdfast_common::short_copy::append;
+use prefetch_index::prefetch_index;
 use std::sync::Arc;
 
 /// Bytes at which a batch that an operator makes is full. Expressions and channels copy it a few times, and no account of
@@ -18,6 +19,9 @@ pub const BATCH_BYTES_MAX: usize = 8 << 20;
 
 /// Bytes of an integer or a time that is not NULL. Rows of only such values are converted column by column.
 const INTEGER_BYTES: usize = 9;
+/// How far ahead an encoder prefetches its columns. One instruction reads them all in turn, so the processor sees no stride.
+const ROWS_AHEAD: usize = 24;
+const BYTES_AHEAD: usize = 512;
 
 /// Writes the rows of some columns.
 pub struct RowEncoder {
@@ -92,12 +96,18 @@ impl RowEncoder {
             }
             out.push(1);
             match &column.lane {
-                PhysicalSlice::I64(values) => out.extend_from_slice(&values[row].to_le_bytes()),
+                PhysicalSlice::I64(values) => {
+                    prefetch_index(&values[..], row + ROWS_AHEAD);
+                    out.extend_from_slice(&values[row].to_le_bytes());
+                }
                 PhysicalSlice::F64(values) => out.extend_from_slice(&values[row].to_le_bytes()),
                 PhysicalSlice::I128(values) => out.extend_from_slice(&values[row].to_le_bytes()),
                 PhysicalSlice::Bool(values) => out.push(u8::from(values.value(row))),
                 PhysicalSlice::Bytes(offsets, data) => {
                     let value = PhysicalSlice::slice(offsets, data, row);
+                    prefetch_index(&offsets[..], row + ROWS_AHEAD);
+                    prefetch_index(value, BYTES_AHEAD);
+                    prefetch_index(value, BYTES_AHEAD + 64);
                     out.extend_from_slice(&(value.len() as u32).to_le_bytes());
                     append(out, value);
                 }

@@ -36,6 +36,9 @@ use std::collections::BTreeMap;
 use std::ops::Range;
 use std::sync::Arc;
 
+/// The rows of a usual Top-N.
+const PREFETCHED_ROWS: usize = 10;
+
 /// The operator of a [`RankSpec`].
 pub struct Rank {
     spec: RankSpec,
@@ -553,6 +556,12 @@ impl StateValue for RankState {
 
     fn prefetch(&self) {
         self.rows.prefetch();
+    }
+
+    fn prefetch_rows(&self) {
+        for row in self.rows.iter().take(PREFETCHED_ROWS) {
+            row.bytes.prefetch();
+        }
     }
 
     fn encode(&self, out: &mut StateWriter) {

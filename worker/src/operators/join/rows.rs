@@ -441,6 +441,10 @@ impl Incremental for SideRows {
         };
         out.size(first_new);
         out.bytes(&self.bytes[first_new..]);
+        // Appended rows make nothing obsolete, so they earn no new copy of a side that only grows.
+        if first_new > 0 && index.gone_bytes == 0 {
+            out.count_growth(self.bytes.len() - first_new);
+        }
         let mut recounted = std::mem::take(&mut index.recounted);
         recounted.retain(|offset| *offset < first_new);
         recounted.sort_unstable();
@@ -644,6 +648,19 @@ pub(super) mod tests {
         assert_eq!(rows(&replica), rows(&side));
         assert_eq!(replica.len(), 98);
         assert_eq!(rows(&replica)[2..5], [(4, 2, 4), (5, 3, 5), (6, 2, 6)]);
+    }
+
+    #[test]
+    fn appended_rows_are_growth_until_a_row_is_retracted() {
+        let mut side = SideRows::default();
+        let append_rows = |side: &mut SideRows| {
+            (0..100_u8).for_each(|value| side.push(&[value; 60], 0, 0));
+            ChangeWriter::of(side, &[], true).growth_bytes()
+        };
+        assert_eq!(append_rows(&mut side), 0);
+        assert_eq!(append_rows(&mut side), 100 * (HEAD + 60));
+        side.remove(&[9; 60]);
+        assert_eq!(append_rows(&mut side), 0);
     }
 
     proptest! {

@@ -17,11 +17,11 @@ use std::sync::Arc;
 
 /// All segments of a part are merged once so many bytes of them have one obsolete byte.
 const BYTES_PER_OBSOLETE: usize = 5;
-/// A segment is merged with the newer ones once they have so many times its size. State that only grows is so copied once
-/// each time that it triples.
+/// A merge of small segments includes each older one that has at most so many times the size of the newer ones.
 const GROWTH: usize = 2;
-/// Segments of a part, which a lookup may have to ask, beyond which the small ones are merged in any case.
-const PART_SEGMENTS_MAX: usize = 6;
+/// Segments of a part, which a lookup may have to ask, beyond which the small ones are merged. State that only grows is not
+/// merged before: asking a segment costs less than copying it.
+const PART_SEGMENTS_MAX: usize = 8;
 
 /// Changes that went to the state backend's spill store before a checkpoint covered them.
 #[derive(Debug, Clone)]
@@ -161,11 +161,10 @@ impl Layers {
         for at in part.clone().rev() {
             let segment = &self.segments[at];
             let bytes = segment.data().len();
-            let is_outgrown = bytes * GROWTH <= newer_bytes;
             let is_surplus =
                 part.len() > PART_SEGMENTS_MAX && (at + 2 == part.end || bytes <= newer_bytes * GROWTH);
             let frees_much = at == part.start && obsolete_bytes * BYTES_PER_OBSOLETE > bytes + newer_bytes;
-            if is_outgrown || is_surplus || frees_much || segment.is_half_expired(expired_ms) {
+            if is_surplus || frees_much || segment.is_half_expired(expired_ms) {
                 first = Some(at);
             }
             newer_bytes += bytes;

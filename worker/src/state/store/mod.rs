@@ -33,7 +33,7 @@ use std::sync::Arc;
 use timers::{Timer, Timers};
 
 /// Segments of a key group beyond which they are merged at once, because idle time has not sufficed.
-const SEGMENTS_MAX: usize = 12;
+const SEGMENTS_MAX: usize = 16;
 /// Keys whose records are prefetched together.
 const PREFETCHED: usize = 32;
 /// Bytes that one call merges, unless one key group has more: a task does not pause for long.

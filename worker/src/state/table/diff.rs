@@ -3,6 +3,7 @@
 //! This is the matcher of a delta encoder such as xdelta. Its libraries return a finished delta, and the table needs the
 //! stretches themselves. Every stretch is compared byte by byte, so a poor hash can only cost bytes.
 
+use std::cell::LazyCell;
 use std::iter::zip;
 
 /// Bytes by which a place in the old encoding is found.
@@ -14,6 +15,9 @@ const SLOTS_PER_ANCHOR: usize = 4;
 /// The search takes a longer step after each so many new bytes. Its steps are odd, so they go on meeting anchors.
 const HURRY_EVERY_BYTES: usize = 64;
 const STEP_BYTES_MAX: usize = 7;
+/// For so many bytes after a stretch, only a field that has changed in place is expected. A stretch that begins there is still
+/// found whole from a later anchor.
+const IN_PLACE_BYTES: usize = 16;
 
 /// Bytes that are in both encodings.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -73,15 +77,16 @@ fn common_suffix(old: &[u8], new: &[u8]) -> usize {
 /// Shared stretches of at least `len_min` bytes, in the order of `new`, where they do not overlap. Short ones may be missed.
 pub(super) fn shared_stretches(old: &[u8], new: &[u8], len_min: usize) -> Vec<SharedStretch> {
     let mut found = Vec::new();
-    if old.len() < len_min {
-        return found;
-    }
-    let anchors = Anchors::of(old);
+    let anchors = LazyCell::new(|| Anchors::of(old));
+    let mut unmatched_bytes = old.len();
     let mut at: usize = 0;
     // Where the last stretch ends in `new`, and how much later it is in `old`. A field that changes in place keeps that.
     let mut covered: usize = 0;
     let mut shift: usize = 0;
-    while let Some(window) = window_at(new, at) {
+    // Once all of the old encoding is found, the rest is new. So an appended row needs neither anchors nor a search.
+    while unmatched_bytes >= len_min
+        && let Some(window) = window_at(new, at)
+    {
         let around = |old_at: usize| {
             if window_at(old, old_at) != Some(window) {
                 return None;
@@ -95,8 +100,10 @@ pub(super) fn shared_stretches(old: &[u8], new: &[u8], len_min: usize) -> Vec<Sh
                 len: before + after,
             })
         };
-        match around(at.wrapping_add(shift)).or_else(|| around(anchors.offset_of(window))) {
+        let moved = || (at - covered >= IN_PLACE_BYTES).then(|| around(anchors.offset_of(window)))?;
+        match around(at.wrapping_add(shift)).or_else(moved) {
             Some(stretch) => {
+                unmatched_bytes = unmatched_bytes.saturating_sub(stretch.len);
                 covered = stretch.new_start + stretch.len;
                 at = covered;
                 shift = stretch.old_start.wrapping_sub(stretch.new_start);

@@ -10,6 +10,7 @@
 //! A small value is one record in the store. Of a medium one, `pieces` writes only the new bytes. Of a large one that is
 //! [`Incremental`], `chunks` writes only the changes, without encoding the rest.
 
+mod by_key;
 mod chunks;
 mod diff;
 mod entry_table;
@@ -96,6 +97,9 @@ pub trait StateValue: Default + Clone + Send + Sync + 'static {
     /// Asks the processor for the memory that it points to.
     fn prefetch(&self) {}
 
+    /// Asks for what that memory points to, before the value is encoded.
+    fn prefetch_rows(&self) {}
+
     /// Appends it, in the form that checkpoints keep for ever.
     fn encode(&self, out: &mut StateWriter);
 
@@ -123,8 +127,6 @@ pub struct StateTable<V: StateValue> {
     working: WorkingSet<V>,
     /// With `hashmap`; see [`WORKING_SET_BYTES`].
     working_bytes_max: usize,
-    /// The working set has every key of the store, so a key that it lacks is new.
-    has_all_keys: bool,
     /// The operator holds slots, so no value may be evicted.
     is_in_batch: bool,
     /// By the worker's clock, the last search for unused values.
@@ -153,7 +155,6 @@ impl<V: StateValue> StateTable<V> {
             encoded,
             working: WorkingSet::default(),
             working_bytes_max: WORKING_SET_BYTES.0,
-            has_all_keys: true,
             is_in_batch: false,
             shrunk_ms: None,
             swept_ms: 0,
@@ -281,7 +282,7 @@ impl<V: StateValue> StateTable<V> {
             }
         }
         working.hot.advance(rows.len());
-        if !self.has_all_keys && working.open.len() > known {
+        if !working.has_all_keys && working.open.len() > known {
             working.read(known, &mut self.encoded)?;
         }
         if self.expires() || self.encoded.kind.formerly_expired_ms != i64::MIN {
@@ -364,7 +365,6 @@ impl<V: StateValue> StateTable<V> {
     }
 
     fn evict(&mut self, kept_bytes_max: usize) -> Result<(), StateError> {
-        self.has_all_keys = false;
         self.working.evict(&mut self.encoded, kept_bytes_max)
     }
 
@@ -470,7 +470,7 @@ impl<V: StateValue> KeyedState for StateTable<V> {
 
     fn restore(&mut self, state: RestoredState<'_>) -> Result<(), StateError> {
         debug_assert_eq!(self.working.bytes, 0, "only an empty table is restored");
-        self.has_all_keys = false;
+        self.working.has_all_keys = false;
         self.encoded.clock_ms = restore::restore(&mut self.encoded, state)?;
         Ok(())
     }

@@ -264,6 +264,11 @@ impl SplitValue {
         Ok(())
     }
 
+    /// Whether all its pieces were added.
+    pub fn is_complete(&self) -> bool {
+        self.unread == 0
+    }
+
     fn lacks(&self, number: usize) -> bool {
         number < PIECES_MAX && self.unread & (1 << number) != 0
     }
@@ -377,8 +382,13 @@ impl SplitValue {
         }
     }
 
-    /// Appends its head.
-    pub fn encode_head(&self, due_ms: Option<i64>, out: &mut StateWriter) {
+    /// Keeps the encoding that it was written from, for the next write.
+    pub fn keep_encoding(&mut self, encoding: &[u8]) {
+        self.encoding = encoding.to_vec();
+    }
+
+    /// Appends its head, given the encoding that it was written from.
+    pub fn encode_head(&self, encoding: &[u8], due_ms: Option<i64>, out: &mut StateWriter) {
         out.out.extend_from_slice(&HEAD_MARK);
         out.i64(self.changed_ms);
         out.time(due_ms);
@@ -386,11 +396,11 @@ impl SplitValue {
         out.u32(self.checksum);
         let mut pattern = ExtentPattern::default();
         let mut ends_with_repeat = false;
-        for (nth, gap) in gaps(&self.extents, self.encoding.len()).enumerate() {
+        for (nth, gap) in gaps(&self.extents, encoding.len()).enumerate() {
             if !gap.is_empty() {
                 out.u8(IN_HEAD);
                 out.leb128(gap.len());
-                out.out.extend_from_slice(&self.encoding[gap]);
+                out.out.extend_from_slice(&encoding[gap]);
                 ends_with_repeat = false;
             }
             let Some(extent) = self.extents.get(nth) else {
@@ -435,15 +445,15 @@ impl PieceChanges {
     }
 
     /// Stores the bytes of an encoding that the `stored` value's pieces do not have, and deletes the pieces that it no longer
-    /// needs. Returns the value, without its time.
-    pub fn write(&mut self, key: &[u8], encoding: Vec<u8>, stored: &SplitValue) -> SplitValue {
+    /// needs. Returns the value, without its time and its encoding.
+    pub fn write(&mut self, key: &[u8], encoding: &[u8], stored: &SplitValue) -> SplitValue {
         // Every later head repeats an extent, so a short stretch is cheaper to write again.
-        let mut extents = stored.extents_in(&encoding, self.piece_bytes_min / 2);
+        let mut extents = stored.extents_in(encoding, self.piece_bytes_min / 2);
         stored.retain_worthwhile(&mut extents, encoding.len());
         let mut value = SplitValue {
             changed_ms: 0,
-            checksum: crc32c::crc32c(&encoding),
-            encoding,
+            checksum: crc32c::crc32c(encoding),
+            encoding: Vec::new(),
             extents: Vec::with_capacity(extents.len() + 2),
             piece_bytes: vec![0; stored.piece_bytes.len()],
             unread: 0,
@@ -460,12 +470,12 @@ impl PieceChanges {
             .iter()
             .map(|number| record_bytes(key, stored, *number))
             .sum::<usize>();
-        let new: Vec<Range<usize>> = gaps(&value.extents, value.encoding.len()).collect();
+        let new: Vec<Range<usize>> = gaps(&value.extents, encoding.len()).collect();
         if new.iter().map(Range::len).sum::<usize>() >= self.piece_bytes_min {
             // A piece that replaces an unused one spares its tombstone.
             let first_free = || value.piece_bytes.iter().take_while(|bytes| **bytes > 0).count();
             let number = unused.pop().unwrap_or_else(first_free);
-            self.put_piece(key, number, &new, &mut value);
+            self.put_piece(key, number, encoding, &new, &mut value);
         }
         unused
             .into_iter()
@@ -482,7 +492,14 @@ impl PieceChanges {
     }
 
     /// Moves some stretches of a value from its head into a new piece.
-    fn put_piece(&mut self, key: &[u8], number: usize, stretches: &[Range<usize>], value: &mut SplitValue) {
+    fn put_piece(
+        &mut self,
+        key: &[u8],
+        number: usize,
+        encoding: &[u8],
+        stretches: &[Range<usize>],
+        value: &mut SplitValue,
+    ) {
         debug_assert!(number < PIECES_MAX && !value.has_piece(number));
         let out = &mut self.records.bytes.out;
         let hash = put_piece_key(key, key_hash(key), number, self.groups, out);
@@ -496,7 +513,7 @@ impl PieceChanges {
                 piece: number,
                 offset: out.len() - piece_start,
             });
-            out.extend_from_slice(&value.encoding[stretch.clone()]);
+            out.extend_from_slice(&encoding[stretch.clone()]);
         }
         value.extents.sort_by_key(|extent| extent.start);
         self.added_bytes += self.records.end_record(hash, key_end);
@@ -540,8 +557,8 @@ mod tests {
         let mut changes = PieceChanges::new(32, 128);
         let mut head = StateWriter::default();
         changes
-            .write(KEY, encoding.to_vec(), stored)
-            .encode_head(None, &mut head);
+            .write(KEY, encoding, stored)
+            .encode_head(encoding, None, &mut head);
         for record in changes.records.records() {
             let number = usize::from(record.key[9]);
             match record.is_tombstone() {
@@ -568,8 +585,8 @@ mod tests {
         let mut changes = PieceChanges::new(32, 128);
         let mut head = StateWriter::default();
         changes
-            .write(KEY, encoding.clone(), &stored)
-            .encode_head(None, &mut head);
+            .write(KEY, &encoding, &stored)
+            .encode_head(&encoding, None, &mut head);
         let checksum = crc32c::crc32c(&encoding).to_le_bytes();
         let parts = b"\x3f\x03new\xc0\x96\x01\x32";
         assert_eq!(
@@ -591,7 +608,7 @@ mod tests {
             value = write_and_read(&value, &encoding, &mut pieces);
         }
         let mut head = StateWriter::default();
-        value.encode_head(None, &mut head);
+        value.encode_head(&encoding, None, &mut head);
         let parts = [0x40_u8, 0xc8, 1, 0x41, 0xc8, 1, 2, 62, 49];
         assert_eq!(head.out[HEAD_MARK.len() + 17..], parts);
     }

@@ -1,5 +1,6 @@
 //! The decoded values of the keys that a table has used lately, with a hash index, and which of them have changed.
 
+use super::by_key::ByKey;
 use super::chunks::{ChunkChanges, ChunkSizes, FetchedChunks, ValueHead, head_times};
 use super::entry_table::EntryTable;
 use super::hot::HotValues;
@@ -20,7 +21,6 @@ use crate::state::store::segment::Segment;
 use holdfast_common::keygroup::key_hash;
 use holdfast_common::short_copy::append;
 use prefetch_index::prefetch_index;
-use std::collections::BTreeMap;
 use std::slice::from_ref;
 
 /// No timer.
@@ -79,6 +79,19 @@ impl<V: StateValue> CachedEntry<V> {
         self.decode_value(from).map(|()| version)
     }
 
+    /// The same for a value whose pieces are all read.
+    fn decode_split(&mut self, split: &SplitValue, layouts: &Layouts<V>) -> Result<(), StateError> {
+        let (version, encoding) = layouts::take_version(split.checked_encoding()?);
+        self.set_split(split);
+        self.decode_value(StateReader::new(encoding))?;
+        layouts.upgrade(&mut self.value, version)
+    }
+
+    fn set_split(&mut self, split: &SplitValue) {
+        self.changed_ms = split.changed_ms;
+        self.split_bytes = split.bytes();
+    }
+
     fn decode_value(&mut self, mut from: StateReader<'_>) -> Result<(), StateError> {
         self.value = V::decode(&mut from)?;
         self.timer_ms = self.due_ms();
@@ -95,6 +108,8 @@ fn record_bytes(key: &[u8], value: &[u8]) -> u32 {
 struct EncodedChanges {
     /// The keys' own records, in their order.
     values: RecordBuffer,
+    /// The head of a split value, until it replaces the encoding in `values`.
+    head: StateWriter,
     pieces: PieceChanges,
     chunks: ChunkChanges,
     obsolete_bytes: usize,
@@ -110,6 +125,7 @@ impl EncodedChanges {
         let sizes = backend.chunk_sizes;
         Self {
             values: RecordBuffer::default(),
+            head: StateWriter::default(),
             pieces: PieceChanges::new(sizes.piece_bytes_min, backend.groups),
             chunks: ChunkChanges::new(sizes, backend.groups, version),
             obsolete_bytes: 0,
@@ -174,12 +190,14 @@ pub(super) struct WorkingSet<V> {
     /// A bit for each slot that may be dirty.
     dirty: Vec<u64>,
     pub bytes: usize,
+    /// It has every key of the store, so a key that is missing here is new.
+    pub has_all_keys: bool,
     pub hot: HotValues,
     pub layouts: Layouts<V>,
     /// Of the chunked entries, by key. An entry has no room for one, so that small values stay small.
-    heads: BTreeMap<SmallBytes, ValueHead>,
+    heads: ByKey<ValueHead>,
     /// The same for the split entries.
-    splits: BTreeMap<SmallBytes, SplitValue>,
+    splits: ByKey<SplitValue>,
 }
 
 impl<V> Default for WorkingSet<V> {
@@ -191,10 +209,11 @@ impl<V> Default for WorkingSet<V> {
             open: Vec::new(),
             dirty: Vec::new(),
             bytes: 0,
+            has_all_keys: true,
             hot: HotValues::default(),
             layouts: Layouts::default(),
-            heads: BTreeMap::new(),
-            splits: BTreeMap::new(),
+            heads: ByKey::default(),
+            splits: ByKey::default(),
         }
     }
 }
@@ -278,6 +297,12 @@ impl<V: StateValue> WorkingSet<V> {
                             if split.changed_ms > expired_ms {
                                 split.add_pieces_among(&entry.key, neighbours)?;
                             }
+                            // Its bytes are in the processor's cache now.
+                            if split.changed_ms > expired_ms && split.is_complete() {
+                                entry.decode_split(&split, &self.layouts)?;
+                                self.splits.insert(&entry.key, split);
+                                return Ok(());
+                            }
                             splits.push((slots[at], split));
                         }
                         None => heads.push((slots[at], ValueHead::decode(head)?)),
@@ -316,14 +341,11 @@ impl<V: StateValue> WorkingSet<V> {
             if split.changed_ms <= expired_ms {
                 split.set_expired();
                 entry.is_dirty = true;
+                entry.set_split(&split);
             } else {
-                let (version, encoding) = layouts::take_version(split.checked_encoding()?);
-                entry.decode_value(StateReader::new(encoding))?;
-                self.layouts.upgrade(&mut entry.value, version)?;
+                entry.decode_split(&split, &self.layouts)?;
             }
-            entry.changed_ms = split.changed_ms;
-            entry.split_bytes = split.bytes();
-            self.splits.insert(entry.key.clone(), split);
+            self.splits.insert(&entry.key, split);
         }
         Ok(())
     }
@@ -351,7 +373,7 @@ impl<V: StateValue> WorkingSet<V> {
             }
             entry.changed_ms = head.changed_ms;
             entry.is_chunked = true;
-            self.heads.insert(entry.key.clone(), head);
+            self.heads.insert(&entry.key, head);
         }
         Ok(())
     }
@@ -421,7 +443,8 @@ impl<V: StateValue> WorkingSet<V> {
             for some in same.chunks(FETCHED_TOGETHER) {
                 let entries = some.iter().map(|(_, slot)| self.entries.get(*slot));
                 entries.clone().for_each(CachedEntry::prefetch);
-                entries.for_each(|entry| entry.value.prefetch());
+                entries.clone().for_each(|entry| entry.value.prefetch());
+                entries.for_each(|entry| entry.value.prefetch_rows());
                 for (_, slot) in some {
                     self.encode(*slot, &mut encoded);
                 }
@@ -479,9 +502,8 @@ impl<V: StateValue> WorkingSet<V> {
             }
         }
         let record_len = out.out.len() - key_end;
-        if entry.split_bytes > 0 || record_len >= split_bytes_min {
-            self.encode_split(slot, value_bytes, split_bytes_min, key_end, to);
-        }
+        let is_evicted = (entry.split_bytes > 0 || record_len >= split_bytes_min)
+            && self.encode_split(slot, value_bytes, split_bytes_min, key_end, to);
         let entry = self.entries.get_mut(slot);
         let own_bytes = to.values.end_record(entry.hash, key_end);
         let own_bytes_before = std::mem::replace(
@@ -494,11 +516,17 @@ impl<V: StateValue> WorkingSet<V> {
         if is_deleted {
             to.obsolete_bytes += bytes;
             self.remove(slot);
+        } else if is_evicted {
+            self.has_all_keys = false;
+            self.remove(slot);
         }
     }
 
     /// Decides whether a value is split from now on, and changes its pieces. Its record follows `key_end`, and gives way to a
     /// head if the encoding is large enough.
+    ///
+    /// Returns whether the entry must be evicted, because its encoding is not kept for the next write. That holds for a value
+    /// that is split for the first time: many keys get their rows within a short time, and are then never used again.
     #[inline(never)]
     fn encode_split(
         &mut self,
@@ -507,7 +535,7 @@ impl<V: StateValue> WorkingSet<V> {
         split_bytes_min: usize,
         key_end: usize,
         to: &mut EncodedChanges,
-    ) {
+    ) -> bool {
         let out = &mut to.values.bytes;
         let record_len = out.out.len() - key_end;
         let entry = self.entries.get_mut(slot);
@@ -523,18 +551,25 @@ impl<V: StateValue> WorkingSet<V> {
             to.pieces.delete(&entry.key, &stored);
             entry.split_bytes = 0;
         } else {
-            let encoding = out.out[key_end + size_of::<i64>()..].to_vec();
+            let encoding = &out.out[key_end + size_of::<i64>()..];
             let mut split = to.pieces.write(&entry.key, encoding, &stored);
             split.changed_ms = entry.changed_ms;
+            let due_ms = Some(entry.due_ms()).filter(|due_ms| *due_ms != NEVER);
+            split.encode_head(encoding, due_ms, &mut to.head);
+            let is_evicted = entry.split_bytes == 0 || to.is_evicting && entry.hits == 0;
+            if !is_evicted {
+                split.keep_encoding(encoding);
+            }
             out.out.truncate(key_end);
-            split.encode_head(Some(entry.due_ms()).filter(|due_ms| *due_ms != NEVER), out);
-            if to.is_evicting && entry.hits == 0 {
-                return;
+            out.out.append(&mut to.head.out);
+            if is_evicted {
+                return true;
             }
             entry.split_bytes = split.bytes();
-            self.splits.insert(entry.key.clone(), split);
+            self.splits.insert(&entry.key, split);
         }
         self.measure(slot);
+        false
     }
 
     /// Decides whether a value is chunked from now on, changes its chunks, and appends its head if it has one.
@@ -558,7 +593,7 @@ impl<V: StateValue> WorkingSet<V> {
             head.changed_ms = entry.changed_ms;
             head.due_ms = Some(entry.due_ms()).filter(|due_ms| *due_ms != NEVER);
             head.encode(out);
-            self.heads.insert(entry.key.clone(), head);
+            self.heads.insert(&entry.key, head);
             // Its logs are empty now.
             self.measure(slot);
         }
@@ -582,6 +617,7 @@ impl<V: StateValue> WorkingSet<V> {
         };
         let hits_min = (1..256).rev().take_while(fits).last().unwrap_or(256);
         let before = std::mem::take(self);
+        self.has_all_keys = false;
         self.layouts = before.layouts;
         self.index = EntryTable::with_capacity(before.index.len() / 2);
         for entry in before
@@ -596,10 +632,10 @@ impl<V: StateValue> WorkingSet<V> {
         }
         self.hot = hot;
         let mut heads = before.heads;
-        heads.retain(|key, _| self.find(key_hash(key), key).is_some());
+        heads.retain(|key| self.find(key_hash(key), key).is_some());
         self.heads = heads;
         let mut splits = before.splits;
-        splits.retain(|key, _| self.find(key_hash(key), key).is_some());
+        splits.retain(|key| self.find(key_hash(key), key).is_some());
         self.splits = splits;
         Ok(())
     }

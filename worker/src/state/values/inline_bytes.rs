@@ -51,6 +51,16 @@ impl<const N: usize> InlineBytes<N> {
         }
     }
 
+    /// Asks the processor for its first bytes on the heap.
+    #[inline]
+    pub fn prefetch(&self) {
+        if let Self::Heap(bytes) = self {
+            for offset in (0..bytes.len().min(256) + 48).step_by(64) {
+                prefetch_index::prefetch_index(bytes, offset);
+            }
+        }
+    }
+
     /// The memory that it takes beside its own size.
     #[must_use]
     #[inline]

@@ -88,7 +88,9 @@ impl SideRows {
             return Ok(Self::default());
         }
         let capacity = (from.trimmed()? as usize).min(HEAD * from.remaining());
-        let mut bytes = Vec::with_capacity(capacity);
+        // A side with several rows is likely loaded for another one, which would otherwise copy them all.
+        let room = if len > 2 { 2 * capacity / len as usize } else { 0 };
+        let mut bytes = Vec::with_capacity(capacity + room);
         let mut pairs = 0_u64;
         let mut time_ms = 0_i64;
         let mut cells = [0_u64; CELLS_MAX];

@@ -1,4 +1,4 @@
-//! What a split value costs in a spill store and in a lazy restore.
+//! What a split value costs in the working set, in a spill store and in a lazy restore.
 
 use super::chunked::{Edit, ONLY_PIECES};
 use super::{COMPLETE, Subject};
@@ -102,4 +102,15 @@ fn a_lazy_lookup_reads_a_head_and_its_pieces_in_one_block() {
     subject.update(&[0], None);
     let read = subject.take_bytes_read();
     assert!((8000..=state_bytes).contains(&read), "{read} of {state_bytes}");
+}
+
+#[test]
+fn a_split_value_stays_in_the_working_set_only_from_its_second_write_on() {
+    let mut subject = Subject::new(None, None).chunked(ONLY_PIECES);
+    for (nth, cached) in [(0, 0), (1, 1), (2, 1)] {
+        subject.edit(0, &appending(nth));
+        subject.checkpoint(0, COMPLETE, |_| {});
+        assert_eq!(subject.table.working.index.len(), cached);
+        assert_eq!(subject.count_chunks(), nth + 1);
+    }
 }
