@@ -9,6 +9,7 @@
 //! The *owner* of a piece is its head's key, and every other record is its own owner. The newest record of a key wins, so
 //! merging the same records twice does no harm. A spill store does not outlive its process, so this is no stored format.
 
+use crate::keys::compare::{compare, same};
 use crate::state::StateError;
 use crate::state::capture::VisitRecord;
 use crate::state::store::record::{self, RecordIter, StateRecord, hash_of};
@@ -62,8 +63,8 @@ pub fn merge<'a>(spill_key: &'a [u8], versions: impl Iterator<Item = &'a [u8]>, 
     }
     // The sort is stable, so the newest record of each key comes first.
     records.reverse();
-    records.sort_by_key(|(key, _)| *key);
-    records.dedup_by_key(|(key, _)| *key);
+    records.sort_by(|a, b| compare(a.0, b.0));
+    records.dedup_by(|a, b| same(a.0, b.0));
     records.retain(|(_, value)| !has_oldest || *value != DELETED);
     let record_bytes = records.iter().map(|(key, value)| record::encoded_len(key, value));
     let mut merged = Vec::with_capacity(MARK.len() + record_bytes.sum::<usize>());

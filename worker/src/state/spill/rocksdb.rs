@@ -39,11 +39,11 @@ const FILES_BEFORE_COMPACTION: i32 = 12;
 /// Each flush and compaction appends to RocksDB's `MANIFEST`, which by default is rewritten only at 1 GB. The list of a
 /// terabyte's files still fits.
 const MANIFEST_BYTES_MAX: usize = 4 << 20;
-/// Keys that are read together. Their blocks stay in memory meanwhile.
-const KEYS_AT_ONCE: usize = 128;
+/// Keys that are read together. RocksDB divides more into such batches, and their values would leave the processor's cache.
+const KEYS_AT_ONCE: usize = 32;
 /// One read in so many fills the cache. That keeps filters and indexes there; values are cached by the spill store's owner, and
 /// their blocks would only displace those.
-const FILLS_CACHE_EVERY: u64 = 16;
+const FILLS_CACHE_EVERY: u64 = 64;
 /// Bytes of frozen content that are read ahead at a time.
 const SCAN_BATCH_BYTES: usize = 1 << 20;
 /// Bytes of each file that a scan reads with one system call.
