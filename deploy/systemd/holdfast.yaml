@@ -9,8 +9,11 @@
 #high-availability.raft.id: 1
 #rest.address: 10.0.0.1
 
-# Fill in for a worker: this machine's address.
+# Fill in for a worker: this machine's address, and a name that stays the same across restarts.
 #taskmanager.host: 10.0.0.1
+#taskmanager.resource-id: worker-1
+
+# TLS and tokens are off. Enabling TLS later stops the whole cluster, so follow security.md before the first start.
 
 # To serve ZooKeeper's clients, set zookeeper.port and zookeeper.bind-address. That alone needs no snapshot storage.
 

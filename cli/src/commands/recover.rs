@@ -179,8 +179,9 @@ async fn take_over(
         .count();
     if live > 0 {
         errors.push(format!(
-            "{} not recovered: {reason}. If that storage is permanently lost, create the empty file '{}' in the new one, and \
-             repeat the command",
+            "{} not recovered: {reason}. If that storage is permanently lost, start each job with `holdfast run \
+             --from-savepoint`. To recover the jobs without their checkpoints instead, create the empty file '{}' in the new \
+             storage, and repeat the command",
             plural(live, "running job"),
             layout::mark(survivor.cluster)
         ));

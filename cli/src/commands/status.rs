@@ -103,7 +103,7 @@ fn text(cluster: &ClusterInfo, blocks: &[BlockInfo]) -> String {
         cluster.feature_level,
         if (1..cluster.supported_feature_level).contains(&cluster.feature_level) {
             format!(
-                " (this build has {}: run `holdfast features enable` to finalize the upgrade)",
+                " (this build has {}: run `holdfast features enable` once all processes are upgraded)",
                 cluster.supported_feature_level
             )
         } else {

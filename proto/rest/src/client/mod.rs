@@ -301,7 +301,8 @@ impl RestClient {
         self.http.request(request).await.map_err(|error| {
             if is_certificate_rejection(&error) {
                 AttemptOutcome::NotSent(format!(
-                    "{}; check the truststore and keystore in the file that {} names",
+                    "{}; check the truststore and keystore in the file that {} names, and that the coordinator's \
+                     certificate names this address (`holdfast certificates --host`)",
                     root_cause(&error),
                     CLIENT_CONFIG_VARIABLE
                 ))
