@@ -589,6 +589,7 @@ impl Incremental for KeyRows {
     fn encode_changes(&mut self, out: &mut ChangeWriter) {
         out.time(self.due_ms);
         self.sides.iter_mut().for_each(|side| side.encode_changes(out));
+        out.whole_bytes = Some(self.sides.iter().map(|side| side.bytes.len()).sum());
     }
 
     fn apply_changes(&mut self, from: &mut StateReader<'_>) -> Result<(), StateError> {

@@ -328,6 +328,29 @@ fn a_large_key_of_a_join_costs_what_has_changed() {
     check_large_key(temporal, "events", 0);
 }
 
+/// Its appended rows counted as growth, and stayed in storage after their retraction.
+#[test]
+fn a_side_of_a_join_that_fills_and_drains_leaves_storage() {
+    let rows = |kind: &str, numbers: std::ops::Range<usize>| -> Vec<String> {
+        numbers
+            .map(|number| format!("{kind}1 {number} {number:0500} 0"))
+            .collect()
+    };
+    let sql = "SELECT a.s, b.s FROM changes a JOIN other_changes b ON a.k = b.k AND a.v + b.v < 0";
+    let mut join = Filled::empty(sql, "other_changes", TestBackend::Named("hashmap"));
+    join.feed_rows(&rows("", 0..200));
+    let live_bytes = join.checkpoint();
+    join.table = "changes";
+    for _ in 0..6 {
+        for (kind, numbers) in [("", 0..1), ("", 1..150), ("-D ", 0..150)] {
+            join.feed_rows(&rows(kind, numbers));
+            join.checkpoint();
+        }
+        let stored = join.job.objects.bytes();
+        assert!(stored < 3 * live_bytes, "{stored} bytes for {live_bytes}");
+    }
+}
+
 #[test]
 fn a_large_key_of_a_top_n_costs_what_has_changed() {
     let sql = "SELECT k, s FROM (SELECT *, ROW_NUMBER() OVER (PARTITION BY k ORDER BY v) AS n FROM changes) WHERE n <= 10";

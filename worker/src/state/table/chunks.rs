@@ -213,7 +213,11 @@ impl ChunkChanges {
             let change_set = &changes.out[CHUNK_MARK.len()..];
             // The changes pay for the next whole copy, and bound what a load has to replay.
             let change_bytes = change_set.len() - changes.growth_bytes();
-            let fits = |head: &mut ValueHead| head.change_bytes + change_bytes <= head.whole_bytes;
+            let fits = |head: &mut ValueHead| {
+                let stored_bytes = head.whole_bytes + head.change_bytes + change_set.len();
+                head.change_bytes + change_bytes <= head.whole_bytes
+                    && changes.whole_bytes.is_none_or(|bytes| stored_bytes <= 2 * bytes)
+            };
             if let Some(mut head) = stored.take_if(fits) {
                 head.whole_bytes += changes.growth_bytes();
                 head.change_bytes += change_bytes;

@@ -10,11 +10,11 @@
 //! A small value is one record in the store. Of a medium one, `pieces` writes only the new bytes. Of a large one that is
 //! [`Incremental`], `chunks` writes only the changes, without encoding the rest.
 
-mod by_key;
 mod chunks;
 mod diff;
 mod entry_table;
 mod hot;
+mod key_map;
 pub mod later;
 mod pages;
 mod pieces;

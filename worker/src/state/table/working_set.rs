@@ -1,9 +1,9 @@
 //! The decoded values of the keys that a table has used lately, with a hash index, and which of them have changed.
 
-use super::by_key::ByKey;
 use super::chunks::{ChunkChanges, ChunkSizes, FetchedChunks, ValueHead, head_times};
 use super::entry_table::EntryTable;
 use super::hot::HotValues;
+use super::key_map::KeyMap;
 use super::pages::Pages;
 use super::pieces::{PieceChanges, SPLIT_BYTES_MAX, SplitValue};
 use super::records::RecordBuffer;
@@ -195,9 +195,9 @@ pub(super) struct WorkingSet<V> {
     pub hot: HotValues,
     pub layouts: Layouts<V>,
     /// Of the chunked entries, by key. An entry has no room for one, so that small values stay small.
-    heads: ByKey<ValueHead>,
+    heads: KeyMap<ValueHead>,
     /// The same for the split entries.
-    splits: ByKey<SplitValue>,
+    splits: KeyMap<SplitValue>,
 }
 
 impl<V> Default for WorkingSet<V> {
@@ -212,8 +212,8 @@ impl<V> Default for WorkingSet<V> {
             has_all_keys: true,
             hot: HotValues::default(),
             layouts: Layouts::default(),
-            heads: ByKey::default(),
-            splits: ByKey::default(),
+            heads: KeyMap::default(),
+            splits: KeyMap::default(),
         }
     }
 }

@@ -26,6 +26,8 @@ pub struct ChangeWriter {
     may_be_partial: bool,
     is_partial: bool,
     growth_bytes: usize,
+    /// About the size of a whole copy, if the value knows it. Growth that was removed again then stays in storage no longer.
+    pub whole_bytes: Option<usize>,
 }
 
 impl ChangeWriter {
@@ -37,6 +39,7 @@ impl ChangeWriter {
             may_be_partial,
             is_partial: false,
             growth_bytes: 0,
+            whole_bytes: None,
         };
         value.encode_changes(&mut changes);
         changes

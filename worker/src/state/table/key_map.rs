@@ -6,14 +6,14 @@ use hashbrown::HashTable;
 use holdfast_common::keygroup::key_hash;
 
 #[derive(Default)]
-pub(super) struct ByKey<T>(HashTable<(SmallBytes, T)>);
+pub(super) struct KeyMap<T>(HashTable<(SmallBytes, T)>);
 
 /// The keys of a subtask share the low bits of their hashes, by which the table would choose a bucket.
 fn hash_of(key: &[u8]) -> u64 {
     key_hash(key).rotate_right(32)
 }
 
-impl<T> ByKey<T> {
+impl<T> KeyMap<T> {
     /// Adds a key that the map does not have.
     pub fn insert(&mut self, key: &SmallBytes, value: T) {
         let hash = hash_of(key);
