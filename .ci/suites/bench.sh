@@ -66,7 +66,6 @@ soak() {
     measure checkpoints --state-mb 1
     measure large-key --rows 10000
     measure raft --seconds 1 --clients 2
-    measure elections --seconds 1 --hogs 1
     measure needless-moves --seconds 5 --hogs 1
     measure idle --seconds 1 --baseline "$holdfast"
     measure zookeeper --seconds 1

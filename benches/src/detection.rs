@@ -2,10 +2,10 @@
 
 use crate::hogs;
 use crate::rounds::{Bench, HOLDFAST};
-use crate::system::{Contender, Job, Setup, System, names};
+use crate::system::{Contender, Engine, Job, Setup, System, names};
 use crate::usage::MachineTime;
 use crate::watch::Watch;
-use anyhow::{Context, Result};
+use anyhow::{Context, Result, bail};
 use holdfast_drill::rows::SPLITS;
 use holdfast_local::time::Timebase;
 use std::path::{Path, PathBuf};
@@ -62,7 +62,16 @@ fn attempt(job: &Job) -> Result<u64> {
     job.get("")?["attempt"].as_u64().context("the job has no attempt")
 }
 
-/// Counts the new attempts of a job. No process fails, so each of them is needless.
+fn raft_term(system: &System) -> Result<u64> {
+    let Engine::Holdfast(cluster) = &system.engine else {
+        bail!("only Holdfast has a Raft term");
+    };
+    cluster.view()?["term"]
+        .as_u64()
+        .context("the cluster has no term")
+}
+
+/// Counts the elections, and the new attempts of a job. No process fails, so each of them is needless.
 pub fn measure_moves(bench: &mut Bench, args: &MovesArgs) -> Result<()> {
     let mut system = System::start(bench, Contender::Holdfast, &default_cluster())?;
     let committed = bench.directory("output")?;
@@ -71,11 +80,13 @@ pub fn measure_moves(bench: &mut Bench, args: &MovesArgs) -> Result<()> {
     job.wait_checkpoint()?;
     hogs::beside(args.hogs, &bench.directory("hogs")?, || {
         bench.in_turns("Busy machine", &[HOLDFAST], |_| {
-            let before = attempt(&job)?;
+            let attempt_before = attempt(&job)?;
+            let term_before = raft_term(&system)?;
             let machine = MachineTime::now()?;
             sleep(Duration::from_secs(args.seconds));
             Ok(vec![
-                ("Needless moves", (attempt(&job)? - before) as f64),
+                ("Needless moves", (attempt(&job)? - attempt_before) as f64),
+                ("Elections", (raft_term(&system)? - term_before) as f64),
                 ("Length, s", args.seconds as f64),
                 ("Processors busy, %", machine.busy_percent_since()?),
             ])

@@ -3,7 +3,6 @@
 
 mod age;
 mod back_pressure;
-mod build_time;
 mod cdc;
 mod detection;
 mod failover;
@@ -85,9 +84,7 @@ enum Benchmark {
     LargeKey(state::large_key::Args),
     /// Commits per second, beside etcd
     Raft(raft::Args),
-    /// False elections on a busy machine
-    Elections(raft::elections::Args),
-    /// Needless moves of a job on a busy machine
+    /// Needless moves of a job, and false elections, on a busy machine
     NeedlessMoves(detection::MovesArgs),
     /// The CPU time of a cluster without jobs, beside another binary
     Idle(detection::IdleArgs),
@@ -95,8 +92,6 @@ enum Benchmark {
     Zookeeper(zookeeper::Args),
     /// Flink's failover on ZooKeeper, on the coordinators, and behind the ZooKeeper gateway
     FlinkHa(zookeeper::flink::Args),
-    /// The first build
-    Build(build_time::Args),
     /// Rewrite the tables, figures and charts of the README and the manual from docs/data
     Report(report::Args),
 }
@@ -124,14 +119,10 @@ fn main() -> Result<()> {
         Benchmark::Checkpoints(args) => Bench::measure(common, &args, state::checkpoints::measure),
         Benchmark::LargeKey(args) => Bench::measure(common, &args, state::large_key::measure),
         Benchmark::Raft(args) => Bench::measure(common, &args, raft::measure),
-        Benchmark::Elections(args) => Bench::measure(common, &args, raft::elections::measure),
         Benchmark::NeedlessMoves(args) => Bench::measure(common, &args, detection::measure_moves),
         Benchmark::Idle(args) => Bench::measure(common, &args, detection::measure_idle),
         Benchmark::Zookeeper(args) => Bench::measure(common, &args, zookeeper::measure),
         Benchmark::FlinkHa(args) => Bench::measure(common, &args, zookeeper::flink::measure),
-        Benchmark::Build(args) => {
-            Bench::new(common)?.record(|bench| build_time::measure_first_build(bench, &args))
-        }
         Benchmark::Report(args) => report::update(&args),
     }
 }

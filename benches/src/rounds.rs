@@ -69,7 +69,7 @@ pub struct Bench {
 }
 
 impl Bench {
-    pub fn new(args: CommonArgs) -> Result<Self> {
+    fn new(args: CommonArgs) -> Result<Self> {
         let work = holdfast_local::launcher::create_dir(&args.work).context("invalid --work")?;
         Ok(Self {
             run: Run::begin()?,
@@ -94,7 +94,7 @@ impl Bench {
     }
 
     /// Runs a benchmark, and prints and stores its results. After a failure they stay in the run's directory, with the logs.
-    pub fn record(mut self, benchmark: impl FnOnce(&mut Self) -> Result<()>) -> Result<()> {
+    fn record(mut self, benchmark: impl FnOnce(&mut Self) -> Result<()>) -> Result<()> {
         let outcome = benchmark(&mut self);
         println!("{}", view::everything(&self.run));
         let store = || self.args.store.iter().try_for_each(|path| self.run.write(path));

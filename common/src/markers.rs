@@ -26,9 +26,6 @@ pub const SINK_CLEANUP_TIMED_OUT: &str =
 /// A worker stops although its jobs have not moved to other workers.
 pub const SHUTDOWN_TIMED_OUT: &str = "graceful shutdown timed out";
 
-/// A follower heard the leader again after a long pause, before it started an election. The line has a field `silent_ms`.
-pub const LEADER_HEARTBEAT_LATE: &str = "the leader's heartbeat arrived late";
-
 /// A task begins with a table's state that its worker has held as a hot standby.
 pub const STANDBY_PROMOTED: &str = "standby is promoted";
 

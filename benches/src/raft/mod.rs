@@ -1,6 +1,5 @@
 //! Raft commits beside etcd, with the same client library, disk and values.
 
-pub mod elections;
 pub mod etcd;
 pub mod load;
 mod session;
@@ -29,7 +28,7 @@ pub struct Args {
 }
 
 pub fn measure(bench: &mut Bench, args: &Args) -> Result<()> {
-    let holdfast = Coordinators::start(bench, "high-availability.raft.log-store", &args.log_store)?;
+    let holdfast = Coordinators::start(bench, &args.log_store)?;
     let etcd = etcd::start(bench)?;
     let time = Duration::from_secs(args.seconds);
     let systems = [HOLDFAST, "Holdfast, streaming", "etcd"];
@@ -55,10 +54,10 @@ struct Coordinators {
 }
 
 impl Coordinators {
-    fn start(bench: &Bench, key: &str, value: &str) -> Result<Self> {
+    fn start(bench: &Bench, log_store: &str) -> Result<Self> {
         let options = Options {
             workers: 0,
-            ..Options::default().set(key, value)
+            ..Options::default().set("high-availability.raft.log-store", log_store)
         };
         Ok(Self {
             cluster: Cluster::start_in(&bench.directory("holdfast")?, "bench", options)?,

@@ -6,7 +6,6 @@
 
 use crate::core::RaftCore;
 use crate::types::{LeaderId, TypeConfig, Vote};
-use holdfast_common::markers::LEADER_HEARTBEAT_LATE;
 use openraft::async_runtime::WatchReceiver;
 use openraft::errors::Fatal;
 use openraft::raft::{TransferLeaderRequest, VoteRequest, VoteResponse};
@@ -130,7 +129,7 @@ impl RaftCore {
         };
         self.timing.observe_heartbeat_gap(gap);
         if gap > timeouts.heartbeat_gap * 3 / 2 && gap < timeouts.leader_timeout() {
-            tracing::warn!(silent_ms = gap.as_millis(), "{LEADER_HEARTBEAT_LATE}");
+            tracing::warn!(silent_ms = gap.as_millis(), "the leader's heartbeat arrived late");
         }
     }
 
