@@ -17,8 +17,12 @@ pub struct Args {
     rate: u32,
 }
 
-/// All jobs run at the same time. A round is one checkpoint of a job.
 pub fn measure(bench: &mut Bench, args: &Args) -> Result<()> {
+    (0..bench.rounds).try_for_each(|_| measure_round(bench, args))
+}
+
+/// All jobs run at the same time, in a new cluster.
+fn measure_round(bench: &mut Bench, args: &Args) -> Result<()> {
     let options = Options {
         coordinators: 1,
         workers: 2,
@@ -39,13 +43,12 @@ pub fn measure(bench: &mut Bench, args: &Args) -> Result<()> {
         jobs.push(job);
     }
     for (shape, job) in SHAPES.iter().zip(&jobs) {
-        bench.in_turns(shape.name, &[HOLDFAST], |_| {
-            cluster.wait_checkpoints(job, 1)?;
-            ensure!(cluster.job(job)?.restarts == 0, "{}", cluster.exceptions(job)?);
-            let latest = &cluster.checkpoints_json(job)?["latest"]["completed"];
-            let duration_ms = latest["end_to_end_duration"].as_f64().context("no duration")?;
-            Ok(vec![("Checkpoint duration, ms", duration_ms)])
-        })?;
+        cluster.wait_checkpoints(job, 1)?;
+        ensure!(cluster.job(job)?.restarts == 0, "{}", cluster.exceptions(job)?);
+        let latest = &cluster.checkpoints_json(job)?["latest"]["completed"];
+        let duration_ms = latest["end_to_end_duration"].as_f64().context("no duration")?;
+        let readings = vec![("Checkpoint duration, ms", duration_ms)];
+        bench.add(shape.name, HOLDFAST, readings)?;
     }
     let worker = busy_worker(&cluster, &jobs[0])?;
     let asked = Instant::now();
