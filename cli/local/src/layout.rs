@@ -434,7 +434,9 @@ mod tests {
         let dir = tempfile::tempdir().unwrap();
         let none = Configuration::new();
         let mut locks = PortLocks::default();
-        let first = resolve(dir.path(), &wanted(Some(1), None), &none, &mut locks).unwrap();
+        // Other tests would take the default ports while these are released.
+        let own_ports = settings(&[("rest.port", "19300"), ("jobmanager.rpc.port", "19400")]);
+        let first = resolve(dir.path(), &wanted(Some(1), None), &own_ports, &mut locks).unwrap();
         assert!(
             resolve(dir.path(), &wanted(None, None), &none, &mut PortLocks::default()).is_err(),
             "its ports are held"
