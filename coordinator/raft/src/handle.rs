@@ -213,6 +213,7 @@ impl RaftHandle {
     pub async fn crash(&self) {
         self.core.stopping.store(true, Ordering::Relaxed);
         self.runtime.stop(STOP_DEADLINE).await;
+        self.core.view.snapshots.close();
     }
 
     async fn stop(&self) {

@@ -4,7 +4,7 @@ use crate::disk::{DiskFaults, TEMPORARY, sync_parent, sync_tree};
 use crate::snapshot_file::{CHUNK_BYTES, SnapshotBody, SnapshotFileWriter, StoredBody};
 use crate::types::SnapshotMeta;
 use openraft::LogIdOptionExt;
-use parking_lot::Mutex;
+use parking_lot::{Mutex, RwLock};
 use std::io::{self, BufWriter, Write};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -35,6 +35,8 @@ struct SnapshotDirState {
     current: Mutex<Option<(SnapshotMeta, StoredBody)>>,
     /// Files that cannot be read; the next snapshot replaces them.
     corrupt: Mutex<Vec<PathBuf>>,
+    /// Locked for reading while a snapshot is stored.
+    is_closed: RwLock<bool>,
 }
 
 /// The disk had no space for a snapshot of at least so many bytes.
@@ -95,6 +97,7 @@ impl SnapshotDir {
             renaming: Mutex::new(()),
             current: Mutex::new(current.transpose()?),
             corrupt: Mutex::default(),
+            is_closed: RwLock::new(false),
         };
         for path in files {
             std::fs::remove_file(&path)?;
@@ -132,6 +135,12 @@ impl SnapshotDir {
         !self.inner.corrupt.lock().is_empty()
     }
 
+    /// Waits for the snapshot that is being stored, and refuses later ones. Their thread outlives the runtime, and would
+    /// otherwise rename a file of the directory's next owner in this process.
+    pub(crate) fn close(&self) {
+        *self.inner.is_closed.write() = true;
+    }
+
     /// Begins a temporary file.
     pub(crate) fn create(&self, meta: &SnapshotMeta) -> io::Result<SnapshotFileWriter> {
         let inner = &self.inner;
@@ -146,6 +155,10 @@ impl SnapshotDir {
         meta: &SnapshotMeta,
         write: impl FnOnce(&mut dyn Write) -> io::Result<()>,
     ) -> io::Result<Result<StoredBody, NoSpace>> {
+        let is_closed = self.inner.is_closed.read();
+        if *is_closed {
+            return Err(io::Error::other("the snapshot directory is closed"));
+        }
         if let Some(body) = self.covering(meta) {
             return Ok(Ok(body));
         }

@@ -217,3 +217,24 @@ fn what_cannot_be_read_goes_with_the_next_snapshot() {
     assert_eq!(std::fs::read_dir(dir.path()).unwrap().count(), 1);
     assert_eq!(reopened(dir.path()).unwrap().0, meta(9));
 }
+
+#[test]
+fn closing_waits_for_the_snapshot_in_progress_and_refuses_the_next() {
+    let dir = tempfile::tempdir().unwrap();
+    let snapshots = SnapshotDir::open(dir.path(), "c", Box::new(NoFaults)).unwrap();
+    let (begin, begun) = std::sync::mpsc::channel();
+    std::thread::scope(|scope| {
+        scope.spawn(|| {
+            let write = |out: &mut dyn Write| {
+                begin.send(()).unwrap();
+                out.write_all(b"state")
+            };
+            assert!(snapshots.store(&meta(1), write).unwrap().is_ok());
+        });
+        begun.recv().unwrap();
+        snapshots.close();
+        assert_eq!(snapshots.current_meta(), Some(meta(1)));
+    });
+    assert!(store(&snapshots, 2, b"later").is_err());
+    assert_eq!(std::fs::read_dir(dir.path()).unwrap().count(), 1);
+}

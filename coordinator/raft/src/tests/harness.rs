@@ -196,15 +196,19 @@ impl Cluster {
 
     /// Waits until all that run have applied the same.
     pub async fn wait_equal(&self) {
-        wait_until("all have applied the same", || {
-            let applied: Vec<u64> = self
-                .ids()
-                .iter()
-                .map(|id| self.node(*id).state().applied)
-                .collect();
-            applied.windows(2).all(|w| w[0] == w[1])
-        })
-        .await;
+        let start = Instant::now();
+        loop {
+            let applied: Vec<u64> = self.nodes.values().map(|node| node.state().applied).collect();
+            if applied.windows(2).all(|pair| pair[0] == pair[1]) {
+                break;
+            }
+            assert!(
+                start.elapsed() < WAIT_TIMEOUT,
+                "the coordinators have applied {applied:?}, and have stopped for {:?}",
+                Vec::from_iter(self.nodes.values().map(|node| node.metrics().fatal))
+            );
+            tokio::time::sleep(Duration::from_millis(5)).await;
+        }
         for id in self.ids() {
             assert_eq!(self.node(id).metrics().digest_mismatch, None);
         }
@@ -311,7 +315,9 @@ impl Cluster {
     }
 
     pub async fn shutdown(&mut self, id: NodeId) {
-        self.nodes.remove(&id).unwrap().shutdown().await;
+        self.node(id).shutdown().await;
+        // As the end of its process would.
+        self.crash(id).await;
     }
 
     pub fn wipe(&self, id: NodeId) {
