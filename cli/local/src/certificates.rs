@@ -98,7 +98,8 @@ pub fn write(dir: &Path, hosts: &[String], days: u32) -> Result<()> {
 pub fn share_with_group(dir: &Path, group: &str) -> Result<()> {
     let context = || format!("failed to share {} with the group '{group}'", dir.display());
     let found = nix::unistd::Group::from_name(group).map_err(std::io::Error::from);
-    let found = found.and_then(|found| found.ok_or_else(|| std::io::Error::other("there is no such group")));
+    let missing = || std::io::Error::other("there is no such group; create it, and repeat the command");
+    let found = found.and_then(|found| found.ok_or_else(missing));
     let gid = found.io_context(context)?.gid.as_raw();
     let share = |path: &Path, mode| {
         std::os::unix::fs::chown(path, None, Some(gid))?;

@@ -112,6 +112,9 @@ impl PendingFile {
             .filter(|dir| !dir.as_os_str().is_empty())
             .unwrap_or(Path::new("."))
             .to_owned();
+        // The next error would name the temporary file instead.
+        dir.metadata()
+            .io_context(|| format!("failed to access the directory {}", dir.display()))?;
         let temporary = NamedTempFile::with_prefix_in(".holdfast-", &dir);
         let temporary = temporary.io_context(|| format!("failed to create {}", path.display()))?;
         Ok(Self {
@@ -192,4 +195,19 @@ pub async fn read_remote(
         body.extend_from_slice(&piece);
     }
     Ok(Survivor::read_backup(&mut body.as_slice()))
+}
+
+#[cfg(test)]
+mod tests {
+    #![allow(clippy::unwrap_used)]
+    use super::*;
+
+    #[test]
+    fn the_error_names_a_missing_directory() {
+        let home = tempfile::tempdir().unwrap();
+        let missing = home.path().join("missing");
+        let error = PendingFile::create(&missing.join("backup")).err().unwrap();
+        let start = format!("failed to access the directory {}: ", missing.display());
+        assert!(error.message.starts_with(&start), "{error}");
+    }
 }

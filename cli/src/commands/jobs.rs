@@ -177,7 +177,9 @@ fn partial_aggregates_note(job: &JobDetails) -> String {
             && metrics(&node.id).is_some_and(|own| own.read_records < sent)
     });
     match has_fewer_rows {
-        true => "an aggregation's ROWS IN can be partial aggregates, each of which stands for many ROWS OUT of its input\n".to_owned(),
+        true => "an aggregation has fewer ROWS IN than its input has ROWS OUT: rows can be in flight, or arrive as partial \
+                 aggregates of many rows\n"
+            .to_owned(),
         false => String::new(),
     }
 }

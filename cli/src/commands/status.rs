@@ -132,7 +132,7 @@ fn text(cluster: &ClusterInfo, blocks: &[BlockInfo]) -> String {
             Some(warning) => writeln!(text, "WARNING: {warning}"),
             None => writeln!(
                 text,
-                "{} certificate valid until {}",
+                "{} certificate valid until {} (on the leader)",
                 certificate.name,
                 or_dash(end)
             ),

@@ -268,7 +268,10 @@ pub(super) async fn restore(
     let job = find_job(&moment, &id)?;
     // Below feature level 3 no job has damage, and older coordinators could not read the entry.
     if job.damage.is_none() {
-        let text = format!("job {} is not waiting because of damaged checkpoints", job.id);
+        let text = format!(
+            "job {} has no corrupt checkpoint that blocks it; to restore older state, run it from a savepoint",
+            job.id
+        );
         return Err(ApiError::new(StatusCode::CONFLICT, text));
     }
     api.propose(Command::AcceptRestore {

@@ -118,7 +118,7 @@ impl RaftCore {
                     "the address {rpc} belongs to coordinator {other}, not {id}"
                 )),
                 _ => MembershipError::Later(format!(
-                    "coordinator {id} is not responding at {rpc}: start it first"
+                    "coordinator {id} is not responding at {rpc}; start it first, or name its new address"
                 )),
             })?;
         Ok(JoiningNode {

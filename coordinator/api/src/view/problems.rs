@@ -260,7 +260,8 @@ fn of_coordinators(cluster: &ClusterInfo, consensus: &ConsensusHealth) -> Vec<Pr
         } else if member.responding == Some(false) {
             let message = format!("coordinator {} is not responding", member.id);
             let advice = format!(
-                "start it again at {}; if its machine or disk is gone, replace it with 'holdfast members replace {}'",
+                "start it again at {}. If it has lost its disk or its machine, start it with an empty data directory and run \
+                 'holdfast members replace {} [NEW_ADDRESS]'. If it is already running, its log has the cause",
                 member.rpc, member.id
             );
             warning("coordinator-unreachable", message, advice)

@@ -7,7 +7,7 @@ use std::time::Duration;
 #[derive(Debug, thiserror::Error)]
 pub enum RestError {
     /// No coordinator responded, or none had a leader, until the deadline. As far as is known, the request had no effect.
-    #[error("timed out after {} s waiting for a coordinator at {endpoints}: {last}", deadline.as_secs_f32())]
+    #[error("the request to {endpoints} timed out after {} s: {last}", deadline.as_secs_f32())]
     Unreachable {
         /// The addresses that were tried.
         endpoints: String,
