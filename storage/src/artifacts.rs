@@ -63,8 +63,9 @@ impl SnapshotStore {
                 "the file's SHA-256 is {found}, not {sha256}; it has changed, or was not sent completely"
             )));
         }
-        self.require_marker(&path).await?;
-        self.put_verified(&path, body).await.map(drop)
+        self.beside_marker(&path, self.put_verified(&path, body))
+            .await
+            .map(drop)
     }
 
     /// Writes an object whose name has its digest. It may replace another writer's, since that has the same bytes.

@@ -97,6 +97,21 @@ impl SnapshotStore {
         }
     }
 
+    /// Runs the write of an object only beside its cluster's marker. A directory is checked afterwards too: if its disk was
+    /// unmounted after the first check, the write has succeeded below the mount point, where no other process finds it.
+    pub(crate) async fn beside_marker<T>(
+        &self,
+        path: &str,
+        write: impl Future<Output = Result<T, StorageError>>,
+    ) -> Result<T, StorageError> {
+        self.require_marker(path).await?;
+        let written = write.await?;
+        if self.location.is_directory() {
+            self.require_marker(path).await?;
+        }
+        Ok(written)
+    }
+
     fn wrong_storage(&self, mark: &str) -> StorageError {
         StorageError::Unavailable(format!(
             "'{}' is not where this cluster keeps its checkpoints: is the disk mounted here, and is \
@@ -111,6 +126,7 @@ impl SnapshotStore {
 mod tests {
     #![allow(clippy::unwrap_used)]
     use super::*;
+    use crate::fault_injection::{InjectedFault, set_faults};
     use holdfast_common::config::Configuration;
 
     const CLUSTER: ClusterId = ClusterId(7);
@@ -135,6 +151,27 @@ mod tests {
         std::fs::write(mark, include_bytes!("../released/01c8cf5/mark")).unwrap();
         let path = format!("{CLUSTER}/jobs/a");
         store(disk.path()).put_new(&path, Bytes::new()).await.unwrap();
+    }
+
+    #[tokio::test]
+    async fn a_write_fails_if_the_disk_is_unmounted_just_before_it() {
+        let root = tempfile::tempdir().unwrap();
+        let (mount_point, disk) = (root.path().join("mnt"), root.path().join("disk"));
+        let store = store(&mount_point);
+        store.mark(CLUSTER, &[]).await.unwrap();
+        let path = format!("{CLUSTER}/jobs/unmounted");
+        let (raced, below) = (path.clone(), mount_point.join(&path));
+        set_faults(Some(Box::new(move |action, path| {
+            if action == "write" && path == raced {
+                std::fs::rename(&mount_point, &disk).unwrap();
+                std::fs::create_dir(&mount_point).unwrap();
+            }
+            InjectedFault::default()
+        })));
+        let written = store.put_new_marked(&path, Bytes::new()).await;
+        set_faults(None);
+        assert!(below.exists(), "the write has missed the race");
+        assert!(is_another(written));
     }
 
     #[tokio::test]

@@ -142,8 +142,7 @@ impl SnapshotStore {
     /// # Errors
     /// [`StorageError::Conflict`] if it exists with other content.
     pub async fn put_new(&self, path: &str, body: Bytes) -> Result<ObjectRef, StorageError> {
-        self.require_marker(path).await?;
-        self.create(path, body).await
+        self.beside_marker(path, self.create(path, body)).await
     }
 
     /// As [`Self::put_new`], for a caller that has recently passed [`Self::require_marker`]. Only a directory is checked again:
