@@ -381,6 +381,7 @@ impl RaftCore {
         let timeouts = self.timing.timeouts();
         let quorum_timeout = timeouts.quorum_timeout() + timeouts.round_trip * 2;
         let option = LinearizerOption::from(ReadPolicy::ReadIndex).with_wait_timeout(quorum_timeout);
+        let _waiting = self.peers.reads.read().await;
         let read = self.raft.ensure_linearizable(option);
         let index = match self.commit_within(RPC_DEADLINE, read).await {
             Ok(Ok(read)) => read.index(),

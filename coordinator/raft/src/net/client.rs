@@ -214,7 +214,10 @@ impl RaftNetworkV2<TypeConfig> for Network {
                     "heartbeats are paused because no quorum responds",
                 )));
             }
-            let term = first.vote.leader_id.term;
+            let (term, prev) = (first.vote.leader_id.term, first.prev_log_id);
+            if !first.entries.is_empty() && self.factory.peers.take_match(self.target, term, prev) {
+                return Ok(Box::pin(futures::stream::iter([Ok(Ok(prev))])) as BoxStream<'s, _>);
+            }
             let rest = Piggyback::new(input, Arc::clone(&self.factory.followers_have_clients));
             let input = futures::stream::iter([first]).chain(rest);
             let mut client = self.client()?;

@@ -50,8 +50,10 @@ pub(crate) struct Peers {
     channels: Mutex<HashMap<(String, ConnectionKind), (Channel, Instant)>>,
     /// No heartbeat goes out.
     quiet: AtomicBool,
-    /// See [`Self::take_conflict_hint`].
+    /// See [`Self::take_match`] and [`Self::take_conflict_hint`].
     voter_logs: Mutex<HashMap<u64, VoterLog>>,
+    /// Each linearizable read shares this lock until it is confirmed: see [`Self::take_match`].
+    pub(crate) reads: tokio::sync::RwLock<()>,
     /// Each peer's last logged rejection, and its time.
     refusals: Mutex<HashMap<u64, (String, Instant)>>,
     interrupted: watch::Sender<BTreeSet<u64>>,
@@ -73,6 +75,7 @@ impl Peers {
             channels: Mutex::default(),
             quiet: AtomicBool::new(false),
             voter_logs: Mutex::default(),
+            reads: tokio::sync::RwLock::default(),
             refusals: Mutex::default(),
             interrupted: watch::Sender::default(),
             #[cfg(test)]
@@ -137,6 +140,23 @@ impl Peers {
     /// Records that a voter has granted its vote for `term`, and that its log ends with `last`.
     pub(crate) fn record_vote(&self, target: u64, term: u64, last: Option<LogId>) {
         self.voter_logs.lock().insert(target, VoterLog { term, last });
+    }
+
+    /// Forgets the log of a coordinator that rejoins, perhaps with an empty disk.
+    pub(crate) fn forget_vote(&self, target: u64) {
+        self.voter_logs.lock().remove(&target);
+    }
+
+    /// Whether the voter's log is known to end with `prev`, so that the leader of `term` can answer its own probe from there.
+    /// That probe has only the blank entry. If it is sent, the next entries wait for a round trip and the voter's sync.
+    ///
+    /// openraft counts the answer towards a read that began before the probe, so there is none while a read waits.
+    pub(crate) fn take_match(&self, target: u64, term: u64, prev: Option<LogId>) -> bool {
+        let mut logs = self.voter_logs.lock();
+        let is_match = |log: &VoterLog| log.term == term && log.last == prev;
+        logs.get(&target).is_some_and(is_match)
+            && self.reads.try_write().is_ok()
+            && logs.remove(&target).is_some()
     }
 
     /// Where a voter's log ends, for the first conflict that it reports to the leader of `term`. Our responses carry no hint,
@@ -221,6 +241,26 @@ mod tests {
 
     fn id(term: u64, index: u64) -> LogId {
         LogId::new(LeaderId { term, node_id: 1 }, index)
+    }
+
+    #[test]
+    fn a_vote_response_answers_one_probe_unless_a_read_waits() {
+        let peers = Peers::new(BTreeMap::new());
+        let last = Some(id(6, 90));
+        peers.record_vote(2, 7, last);
+        assert!(!peers.take_match(3, 7, last), "another member");
+        assert!(!peers.take_match(2, 8, last), "another term");
+        assert!(!peers.take_match(2, 7, Some(id(6, 91))), "the voter lags");
+        assert!(!peers.take_match(2, 7, Some(id(5, 90))), "another leader's entry");
+        let read = peers.reads.blocking_read();
+        assert!(!peers.take_match(2, 7, last), "a read waits");
+        drop(read);
+        assert!(peers.take_match(2, 7, last));
+        assert!(!peers.take_match(2, 7, last), "the next request is sent");
+
+        peers.record_vote(2, 9, last);
+        peers.forget_vote(2);
+        assert!(!peers.take_match(2, 9, last), "the voter has rejoined");
     }
 
     #[test]

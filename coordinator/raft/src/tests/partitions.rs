@@ -245,3 +245,36 @@ async fn late_answers_to_old_entries_confirm_no_read() {
     let _ = entry.await;
     cluster.stop().await;
 }
+
+/// On slow disks and links, a response would cost each failover another sync and another round trip.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_new_leader_sends_entries_before_its_voter_has_responded() {
+    let mut cluster = Cluster::start(3).await;
+    cluster.write("before").await;
+    cluster.wait_equal().await;
+    let old = cluster.leader().await;
+    let others = cluster.others(old);
+    let delay_responses = |cluster: &Cluster, from: &[NodeId]| {
+        for id in &others {
+            let late = &cluster.node(*id).core.peers.late;
+            late.send_replace(from.iter().map(|id| id.0).collect());
+        }
+    };
+    delay_responses(&cluster, &others);
+    cluster.crash(old).await;
+
+    let new = cluster.leader().await;
+    let last = |id: &NodeId| cluster.node(*id).metrics().last_log;
+    let blank = last(&new);
+    let write = tokio::spawn({
+        let node = cluster.node(new).clone();
+        async move { node.propose(put("after", 1)).await }
+    });
+    wait_until("the voter has an entry after the blank one", || {
+        others.iter().all(|id| last(id) > blank)
+    })
+    .await;
+    delay_responses(&cluster, &[]);
+    write.await.unwrap().unwrap();
+    cluster.stop().await;
+}
