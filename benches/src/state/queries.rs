@@ -37,7 +37,7 @@ pub const QUERIES: [KeyedQuery; 6] = [
     KeyedQuery {
         name: "join",
         notes: 1,
-        other_bytes: 67,
+        other_bytes: 42,
         checked: |_| 0,
         select: "SELECT c.v, f.v, f.note, c.note FROM fill AS f JOIN changes AS c ON f.k = c.k WHERE MOD(f.v + c.v, 2) = 1",
     },
@@ -55,7 +55,7 @@ pub const QUERIES: [KeyedQuery; 6] = [
     KeyedQuery {
         name: "over",
         notes: 2,
-        other_bytes: 117,
+        other_bytes: 84,
         checked: |_| 2,
         select: "SELECT * FROM (SELECT v, COUNT(*) OVER w, MAX(note) OVER w, '' \
                  FROM (SELECT *, PROCTIME() AS arrival FROM keyed) \
