@@ -152,7 +152,6 @@ impl RaftCore {
     }
 
     async fn join(&self, id: NodeId, record: NodeInfo) -> Result<(), MembershipError> {
-        self.peers.forget_vote(id.0);
         self.change(ChangeMembers::AddNodes(BTreeMap::from([(id.0, record)])))
             .await?;
         self.promote(id.0).await

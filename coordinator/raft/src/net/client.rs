@@ -215,7 +215,8 @@ impl RaftNetworkV2<TypeConfig> for Network {
                 )));
             }
             let (term, prev) = (first.vote.leader_id.term, first.prev_log_id);
-            if !first.entries.is_empty() && self.factory.peers.take_match(self.target, term, prev) {
+            let peers = &self.factory.peers;
+            if !first.entries.is_empty() && peers.take_match(self.target, self.node.dir, term, prev) {
                 return Ok(Box::pin(futures::stream::iter([Ok(Ok(prev))])) as BoxStream<'s, _>);
             }
             let rest = Piggyback::new(input, Arc::clone(&self.factory.followers_have_clients));
@@ -285,7 +286,7 @@ impl RaftNetworkV2<TypeConfig> for Network {
             let term = rpc.vote.leader_id.term;
             self.factory
                 .peers
-                .record_vote(self.target, term, answer.last_log_id);
+                .record_vote(self.target, self.node.dir, term, answer.last_log_id);
         }
         Ok(answer)
     }

@@ -4,7 +4,7 @@
 use crate::api::MemberAddr;
 use crate::error::InvalidPeerAddress;
 use crate::timing::RESPONSE_DEADLINE;
-use crate::types::{LogId, NodeInfo, TypeConfig};
+use crate::types::{DirId, LogId, NodeInfo, TypeConfig};
 use futures::future::BoxFuture;
 use holdfast_common::NodeId;
 use holdfast_common::limits::{CONNECT_DEADLINE, RPC_MESSAGE_BYTES_MAX};
@@ -39,6 +39,8 @@ pub(crate) enum ConnectionKind {
 struct VoterLog {
     /// The term of that election.
     term: u64,
+    /// Its data directory. A member that replaces it has another one, and an empty log.
+    dir: DirId,
     last: Option<LogId>,
 }
 
@@ -138,22 +140,19 @@ impl Peers {
     }
 
     /// Records that a voter has granted its vote for `term`, and that its log ends with `last`.
-    pub(crate) fn record_vote(&self, target: u64, term: u64, last: Option<LogId>) {
-        self.voter_logs.lock().insert(target, VoterLog { term, last });
-    }
-
-    /// Forgets the log of a coordinator that rejoins, perhaps with an empty disk.
-    pub(crate) fn forget_vote(&self, target: u64) {
-        self.voter_logs.lock().remove(&target);
+    pub(crate) fn record_vote(&self, target: u64, dir: DirId, term: u64, last: Option<LogId>) {
+        self.voter_logs
+            .lock()
+            .insert(target, VoterLog { term, dir, last });
     }
 
     /// Whether the voter's log is known to end with `prev`, so that the leader of `term` can answer its own probe from there.
     /// That probe has only the blank entry. If it is sent, the next entries wait for a round trip and the voter's sync.
     ///
     /// openraft counts the answer towards a read that began before the probe, so there is none while a read waits.
-    pub(crate) fn take_match(&self, target: u64, term: u64, prev: Option<LogId>) -> bool {
+    pub(crate) fn take_match(&self, target: u64, dir: DirId, term: u64, prev: Option<LogId>) -> bool {
         let mut logs = self.voter_logs.lock();
-        let is_match = |log: &VoterLog| log.term == term && log.last == prev;
+        let is_match = |log: &VoterLog| (log.dir, log.term, log.last) == (dir, term, prev);
         logs.get(&target).is_some_and(is_match)
             && self.reads.try_write().is_ok()
             && logs.remove(&target).is_some()
@@ -239,6 +238,8 @@ mod tests {
     use super::*;
     use crate::types::LeaderId;
 
+    const DIR: DirId = DirId(1);
+
     fn id(term: u64, index: u64) -> LogId {
         LogId::new(LeaderId { term, node_id: 1 }, index)
     }
@@ -247,34 +248,34 @@ mod tests {
     fn a_vote_response_answers_one_probe_unless_a_read_waits() {
         let peers = Peers::new(BTreeMap::new());
         let last = Some(id(6, 90));
-        peers.record_vote(2, 7, last);
-        assert!(!peers.take_match(3, 7, last), "another member");
-        assert!(!peers.take_match(2, 8, last), "another term");
-        assert!(!peers.take_match(2, 7, Some(id(6, 91))), "the voter lags");
-        assert!(!peers.take_match(2, 7, Some(id(5, 90))), "another leader's entry");
+        peers.record_vote(2, DIR, 7, last);
+        assert!(!peers.take_match(3, DIR, 7, last), "another member");
+        assert!(!peers.take_match(2, DIR, 8, last), "another term");
+        assert!(!peers.take_match(2, DirId(2), 7, last), "another disk");
+        assert!(!peers.take_match(2, DIR, 7, Some(id(6, 91))), "the voter lags");
+        assert!(
+            !peers.take_match(2, DIR, 7, Some(id(5, 90))),
+            "another leader's entry"
+        );
         let read = peers.reads.blocking_read();
-        assert!(!peers.take_match(2, 7, last), "a read waits");
+        assert!(!peers.take_match(2, DIR, 7, last), "a read waits");
         drop(read);
-        assert!(peers.take_match(2, 7, last));
-        assert!(!peers.take_match(2, 7, last), "the next request is sent");
-
-        peers.record_vote(2, 9, last);
-        peers.forget_vote(2);
-        assert!(!peers.take_match(2, 9, last), "the voter has rejoined");
+        assert!(peers.take_match(2, DIR, 7, last));
+        assert!(!peers.take_match(2, DIR, 7, last), "the next request is sent");
     }
 
     #[test]
     fn a_vote_response_is_the_hint_for_one_conflict_of_its_term() {
         let peers = Peers::new(BTreeMap::new());
         let hint = |target, term| peers.take_conflict_hint(target, term).map(|hint| hint.log_ids);
-        peers.record_vote(2, 7, Some(id(6, 90)));
+        peers.record_vote(2, DIR, 7, Some(id(6, 90)));
         assert_eq!(hint(3, 7), None, "another member");
         assert_eq!(hint(2, 7), Some(vec![id(6, 90)]));
         assert_eq!(hint(2, 7), None, "the hint was wrong, or is outdated");
 
-        peers.record_vote(2, 7, Some(id(6, 90)));
+        peers.record_vote(2, DIR, 7, Some(id(6, 90)));
         assert_eq!(hint(2, 8), None, "another term");
-        peers.record_vote(2, 9, None);
+        peers.record_vote(2, DIR, 9, None);
         assert_eq!(hint(2, 9), Some(Vec::new()), "an empty log");
     }
 }
