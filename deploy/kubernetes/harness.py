@@ -113,4 +113,9 @@ def main(run, usage):
             subprocess.run([*KUBECTL, "get", "pods,pvc", "-o", "wide"])
             subprocess.run([*KUBECTL, "get", "events", "--field-selector=type=Warning"])
             subprocess.run([*KUBECTL, "logs", "--selector=app.kubernetes.io/name", "--prefix", "--tail=20", "--ignore-errors"])
+            # Last, because a job's problems say the most, and often only the end of the output is kept.
+            with contextlib.suppress(Failed, subprocess.SubprocessError):
+                coordinators = kubectl("get", "pods", "--selector=app.kubernetes.io/component=coordinator", "-o", "name").split()
+                for pod in coordinators[:1]:
+                    subprocess.run([*KUBECTL, "exec", pod, "--", "holdfast", "status"], timeout=DEADLINE_S)
             sys.exit(f"FAILED: {error}")
