@@ -9,7 +9,7 @@ prepare() {
 
 slice() {
     # One program, so that the tests share the servers.
-    step "platforms: conformance and files" ignored_e2e _conforms config_check_names_ files_on_stores::
+    step "platforms: conformance and files" ignored_e2e _conforms config_check_names_ files_on_stores:: destroyed_uploads::
     case $(in_turn hdfs azure clusters) in
     # One fault, since on a slow machine it can last until the run ends.
     hdfs) step "platforms: faults of HDFS" faults platform --store hdfs --faults storage-failover ;;

@@ -542,6 +542,8 @@ pub struct CommitScope {
     pub is_last: bool,
     /// Another job or script may continue from the checkpoint, so no committed row may stay hidden.
     pub publishes_all: bool,
+    /// A user has accepted that the rows of lost transactions are missing.
+    pub accepts_loss: bool,
     /// The checkpoints to which the job can still fall back.
     pub retained: Vec<CheckpointId>,
     /// Until its first own checkpoint: the jobs whose state it continues.

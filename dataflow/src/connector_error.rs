@@ -33,9 +33,9 @@ pub enum ConnectorErrorKind {
     Replaying,
     /// What was prepared or recorded does not match what is there; trying again will not help.
     Conflict,
-    /// A commit has found that the server aborted a prepared transaction.
+    /// A commit has found that the server aborted a prepared transaction, or that a store lost an upload.
     TransactionLost {
-        /// Other committables of the call are committed, or may be.
+        /// The call has committed output that the sink cannot retract, or may have.
         is_partial: bool,
     },
 }

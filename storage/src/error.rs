@@ -80,6 +80,8 @@ pub enum StoreRefusal {
     NoSuchBucket,
     /// The store does not know the multipart upload, or Azure its uncommitted blocks.
     NoSuchUpload,
+    /// The store knows the multipart upload, but not all of its parts.
+    InvalidPart,
     /// The request's time is too far from the store's.
     ClockSkew,
     /// The credentials are wrong or have expired, or no token can be obtained with them.
@@ -167,6 +169,7 @@ impl StoreRefusal {
             }
             "NoSuchBucket" | "ContainerNotFound" => Some(Self::NoSuchBucket),
             "NoSuchUpload" | "InvalidBlockList" | "MultipartUpload not found" => Some(Self::NoSuchUpload),
+            "InvalidPart" => Some(Self::InvalidPart),
             "InvalidObjectState" | "BlobArchived" | "BlobBeingRehydrated" => Some(Self::Archived),
             "RequestTimeTooSkewed" => Some(Self::ClockSkew),
             "401"
@@ -195,6 +198,7 @@ impl StoreRefusal {
             Self::NoSuchKey
             | Self::NoSuchBucket
             | Self::NoSuchUpload
+            | Self::InvalidPart
             | Self::LoginFailed
             | Self::AccessDenied => "",
         }

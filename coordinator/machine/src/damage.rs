@@ -65,7 +65,7 @@ impl CheckpointDamage {
 }
 
 impl Job {
-    /// Whether the job can restart from before its newest checkpoint `id`, as long as none of that one's output is committed.
+    /// Whether the job can restart from before its newest checkpoint `id`, as long as its output is uncommitted or retractable.
     /// The checkpoint before is retained until that commit, unless another script or job has taken `id`.
     #[must_use]
     pub fn may_discard(&self, id: CheckpointId) -> bool {
@@ -132,8 +132,8 @@ fn mark(job: &mut Job, damaged: &[CheckpointId], restorable: &[CheckpointId], no
     }
 }
 
-/// No worker learns of a checkpoint's completion before its commit. So one without any committed output is discarded at once,
-/// and the restart from the one before is like any other.
+/// No worker learns of a checkpoint's completion before its commit. So one whose committed output, if any, the sinks can
+/// retract is discarded at once, and the restart from the one before is like any other.
 fn lose_transaction(
     job: &mut Job,
     id: CheckpointId,
@@ -169,7 +169,7 @@ fn lose_transaction(
             if let Some(mapping) = job.mapping.as_mut().filter(|mapping| previous <= mapping.through) {
                 mapping.through = id;
             }
-            format!("checkpoint {id} is discarded, because none of its output can be committed: {reason}")
+            format!("checkpoint {id} is discarded, because its output cannot be committed: {reason}")
         }
     };
     transitions::checkpoint_lost(job, id, &message, now_ms);

@@ -1319,7 +1319,7 @@ impl HungWork {
 #[repr(i32)]
 pub enum TransactionLoss {
     None = 0,
-    /// Nothing of the checkpoint is committed.
+    /// Nothing of the checkpoint is committed that its sinks cannot retract.
     Whole = 1,
     /// Other output of the checkpoint is committed, or may be.
     Partial = 2,

@@ -153,6 +153,32 @@ impl Bucket {
     }
 }
 
+/// A MinIO server that no other test uses, so that its uploads can be damaged.
+pub struct OwnMinio {
+    /// Its only bucket.
+    pub bucket: Bucket,
+    server: Server,
+}
+
+impl OwnMinio {
+    /// Starts the server.
+    pub fn start() -> Result<Self> {
+        let server = start_server("MINIO_PROGRAM", configure_minio)?;
+        let bucket = Bucket::create(&server)?;
+        Ok(Self { bucket, server })
+    }
+
+    /// Leaves all incomplete uploads as MinIO does if their client disconnects while it completes them: without the records of
+    /// their parts.
+    pub fn destroy_uploads(&self) -> Result<()> {
+        let mut find = Command::new("find");
+        find.arg(self.server.2.path().join("data/.minio.sys/multipart"));
+        // It fails whenever an upload ends meanwhile.
+        find.args(["-name", "part.*.meta", "-delete"]).output()?;
+        Ok(())
+    }
+}
+
 impl Store for Bucket {
     fn url(&self, name: &str) -> String {
         format!("s3://{}/{name}", self.name)

@@ -42,8 +42,10 @@ pub struct CommitWork {
     /// Sinks that cannot retract output keep that of the checkpoints up to this one, also without their lost transactions, as a
     /// user has accepted.
     pub output_kept_through: Option<CheckpointId>,
-    /// Whether a loss of all transactions of the first sink ends the commit, so that the checkpoint can be discarded.
+    /// Whether a lost transaction ends the commit while the checkpoint can still be discarded.
     pub stops_at_loss: bool,
+    /// Whether earlier slices of the checkpoint are committed.
+    pub has_earlier_slices: bool,
     /// What else the leader knows. A leader of an earlier feature level sends nothing.
     pub scope: control::CommitScope,
 }
@@ -59,6 +61,7 @@ impl CommitWork {
             is_newest: self.scope.is_newest,
             is_last: self.scope.is_last,
             publishes_all: self.scope.publishes_all || self.scope.is_last,
+            accepts_loss: self.checkpoint <= self.output_kept_through,
             retained: self.scope.retained.iter().copied().map(CheckpointId).collect(),
             ancestors: ancestors.filter_map(|id| JobId::from_bytes(id).ok()).collect(),
         }
@@ -168,7 +171,8 @@ async fn commit_slice(
         removes_markers: command.removes_markers,
         recover: id.recover,
         output_kept_through: Some(CheckpointId(command.output_kept_through)).filter(|id| id.0 > 0),
-        stops_at_loss: command.reports_loss && id.slice == 0,
+        stops_at_loss: command.reports_loss,
+        has_earlier_slices: id.slice > 0,
         scope: command.scope.unwrap_or_default(),
     };
     let (scope, directories) = (work.sink_scope(), work.directories.clone());
@@ -289,19 +293,26 @@ fn commit_blocking(
         }
         sinks.insert(uid, (&table.name, sink));
     }
-    // Every try has the same order, so no sink has committed if the first one never could.
+    // Every try has the same order, so no try has committed a sink behind one that has lost a transaction.
     let mut in_order: Vec<&SinkCommittables> = work.sinks.iter().collect();
     in_order.sort_by_key(|listed| {
-        sinks
-            .get(&listed.uid)
-            .is_none_or(|(_, sink)| !sink.properties().has_commit_deadline)
+        let properties = sinks.get(&listed.uid).map(|(_, sink)| sink.properties());
+        properties.map_or((true, true), |p| (!p.has_commit_deadline, !p.retracts_output))
     });
     let scope = work.sink_scope();
-    let mut conflict = None;
-    for (index, listed) in in_order.into_iter().enumerate() {
+    let mut all_sinks = sinks.values().map(|(_, sink)| sink.properties());
+    let mut may_discard = work.stops_at_loss
+        && (!work.has_earlier_slices || all_sinks.all(|p| p.retracts_output || !p.commits));
+    let (mut loss, mut conflict) = (None, None);
+    for listed in in_order {
         let Some((name, sink)) = sinks.get(listed.uid.as_str()) else {
             return Err(CommitError::UnknownSink(listed.uid.clone()));
         };
+        let retracts = sink.properties().retracts_output;
+        // File sinks go on after a loss, so that a replaced worker finds no file to publish after the recovery.
+        if loss.is_some() && !retracts {
+            break;
+        }
         match on_files(work, sink.as_ref(), || {
             sink.commit_in(&scope, &from_record(listed))
         }) {
@@ -311,18 +322,21 @@ fn commit_blocking(
             }
             Err(error) if matches!(error.kind, ConnectorErrorKind::TransactionLost { .. }) => {
                 let partial = ConnectorErrorKind::TransactionLost { is_partial: true };
-                if work.checkpoint <= work.output_kept_through {
+                if scope.accepts_loss {
                     tracing::warn!(job = %work.job, sink = name, %error, "rows are missing, as a user has accepted");
-                } else if work.stops_at_loss && index == 0 && error.kind != partial {
+                } else if may_discard && error.kind != partial && !retracts {
                     return Err(failed(name, error));
+                } else if may_discard && error.kind != partial {
+                    loss.get_or_insert_with(|| failed(name, error));
                 } else {
                     conflict.get_or_insert_with(|| failed(name, error.with_kind(partial)));
                 }
             }
             other => other.map_err(|e| failed(name, e))?,
         }
+        may_discard &= retracts;
     }
-    conflict.map_or(Ok(()), Err)?;
+    loss.or(conflict).map_or(Ok(()), Err)?;
     if work.recover {
         crash_point(points::WORKER_RECOVER)?;
     }
@@ -402,6 +416,10 @@ mod tests {
         seen: Mutex<Vec<String>>,
         fails: Mutex<Option<ConnectorError>>,
         directory: Option<std::path::PathBuf>,
+        /// The sinks that can retract output.
+        retracting: &'static str,
+        /// The sink whose commit `fails`; by default the first that is asked.
+        failing: Option<&'static str>,
     }
 
     struct RecordingSink(Arc<Recorder>, String);
@@ -412,9 +430,9 @@ mod tests {
                 changelog: Changelog::Append,
                 own_key: None,
                 commits: true,
-                has_commit_deadline: self.1 == "b",
+                has_commit_deadline: self.1 == "b" && !self.0.retracting.contains('b'),
                 stages_output: false,
-                retracts_output: false,
+                retracts_output: self.0.retracting.contains(&self.1),
                 rejects_rows: false,
                 pace: SinkPace::Writes,
                 shared_directory: self.0.directory.clone(),
@@ -426,7 +444,8 @@ mod tests {
             Err(ConnectorError::definition("not written here".into()))
         }
         fn commit(&self, checkpoint: CheckpointId, c: &[Committable]) -> Result<(), ConnectorError> {
-            if let Some(error) = self.0.fails.lock().unwrap().take() {
+            let is_failing = self.0.failing.is_none_or(|name| name == self.1);
+            if let Some(error) = self.0.fails.lock().unwrap().take_if(|_| is_failing) {
                 return Err(error);
             }
             let text = format!("{} commits {} of {checkpoint}", self.1, c.len());
@@ -506,6 +525,7 @@ mod tests {
             recover,
             output_kept_through: None,
             stops_at_loss: false,
+            has_earlier_slices: false,
             scope: control::CommitScope::default(),
         }
     }
@@ -563,6 +583,36 @@ mod tests {
             assert_eq!(result.err().map(|error| error.loss()), expected);
             // The sink with a deadline is asked first.
             let committed = (expected != Some(TransactionLoss::Whole)).then_some("a commits 1 of 4");
+            assert_eq!(*recorder.seen.lock().unwrap(), committed.as_slice());
+        }
+    }
+
+    #[tokio::test]
+    async fn a_lost_upload_discards_a_checkpoint_whose_committed_output_can_be_retracted() {
+        use TransactionLoss::{Partial, Whole};
+        for (retracting, failing, has_earlier_slices, expected, committed) in [
+            ("ab", "a", false, Whole, Some("b commits 1 of 4")),
+            ("ab", "b", true, Whole, Some("a commits 1 of 4")),
+            ("b", "b", false, Whole, None),
+            ("b", "b", true, Partial, Some("a commits 1 of 4")),
+            // Sink b has a deadline, and so comes first.
+            ("a", "a", false, Partial, Some("b commits 1 of 4")),
+        ] {
+            let lost = ConnectorErrorKind::TransactionLost { is_partial: false };
+            let recorder = Arc::new(Recorder {
+                fails: Mutex::new(Some(ConnectorError::new(lost, String::new()))),
+                retracting,
+                failing: Some(failing),
+                ..Recorder::default()
+            });
+            let both = CommitWork {
+                sinks: [work("a", false).sinks, work("b", false).sinks].concat(),
+                stops_at_loss: true,
+                has_earlier_slices,
+                ..work("a", false)
+            };
+            let result = commit(graph(), Arc::new(Registry(Arc::clone(&recorder))), both).await;
+            assert_eq!(result.unwrap_err().loss(), expected, "{retracting} {failing}");
             assert_eq!(*recorder.seen.lock().unwrap(), committed.as_slice());
         }
     }

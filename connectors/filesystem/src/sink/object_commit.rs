@@ -1,6 +1,7 @@
 //! The commit of the sink on stores: completes multipart uploads or renames hidden files, concurrently and independently.
 //!
-//! A request that is in flight when its worker is declared lost can take effect after a recovery has cleaned up.
+//! A request that is in flight when its worker is declared lost can take effect after a recovery has cleaned up. One that is
+//! interrupted can destroy its upload: MinIO deletes the records of the parts first, and stops when its client disconnects.
 
 use super::object::{ObjectTarget, PreparedUpload, wait};
 use holdfast_common::limits::{STORAGE_BYTES_PER_SECOND_MIN, STORAGE_DEADLINE};
@@ -25,6 +26,11 @@ const CONCURRENT_REQUESTS: usize = 16;
 const GONE_FOR: Duration = Duration::from_secs(600);
 /// Uploads that are remembered as gone. One that is forgotten is waited for once more.
 const GONE_MAX: usize = 10_000;
+
+/// The upload was never visible.
+const LOST: ConnectorErrorKind = ConnectorErrorKind::TransactionLost { is_partial: false };
+/// The store has lost the upload, or a loader has taken its object. Only a user knows which.
+const MAYBE_LOST: ConnectorErrorKind = ConnectorErrorKind::TransactionLost { is_partial: true };
 
 /// Since when uploads are gone, as this process has seen it. A commit is tried again and again, each time again.
 #[derive(Debug, Default)]
@@ -55,8 +61,8 @@ fn deadline(upload: &PreparedUpload) -> Duration {
 /// Completes uploads; those that are complete already are skipped.
 ///
 /// # Errors
-/// [`ConnectorError::io`] as soon as the store is unreachable. A conflict is returned when all others are complete: it would not
-/// go away, and they would be lost with it.
+/// [`ConnectorError::io`] if the store is unreachable, once the running requests have ended. A conflict or a lost upload is
+/// returned when all others are complete: it would not go away, and they would be lost with it.
 pub(super) fn complete_all(
     target: &Arc<ObjectTarget>,
     uploads: Vec<PreparedUpload>,
@@ -68,30 +74,32 @@ pub(super) fn complete_all(
     let target = Arc::clone(target);
     wait(deadline, async move {
         let (mut waiting, mut running) = (uploads.into_iter(), JoinSet::new());
-        let (mut conflict, mut later) = (None, None);
+        let (mut failure, mut later, mut conflict, mut lost) = (None, None, None, None);
         loop {
-            let free = CONCURRENT_REQUESTS - running.len();
+            let free = match failure {
+                None => CONCURRENT_REQUESTS - running.len(),
+                Some(_) => 0,
+            };
             for upload in waiting.by_ref().take(free) {
                 let target = Arc::clone(&target);
                 running.spawn(async move { target.complete(&upload).await });
             }
-            match running.join_next().await {
+            let error = match running.join_next().await {
                 // What may still be made is waited for first.
-                None => return later.or(conflict).map_or(Ok(()), Err),
-                Some(Ok(Ok(()))) => {}
-                Some(Ok(Err(error))) if error.kind == ConnectorErrorKind::Conflict => {
-                    conflict.get_or_insert(error);
-                }
-                Some(Ok(Err(error))) if error.kind == ConnectorErrorKind::Postponed => {
-                    later.get_or_insert(error.with_kind(ConnectorErrorKind::Io));
-                }
-                Some(Ok(Err(error))) => return Err(error),
+                None => return failure.or(later).or(conflict).or(lost).map_or(Ok(()), Err),
+                Some(Ok(Ok(()))) => continue,
+                Some(Ok(Err(error))) => error,
                 Some(Err(error)) => {
-                    return Err(
-                        ConnectorError::io(format!("a commit was interrupted: {error}")).caused_by(error)
-                    );
+                    ConnectorError::io(format!("a commit was interrupted: {error}")).caused_by(error)
                 }
-            }
+            };
+            match error.kind {
+                ConnectorErrorKind::Postponed => later.get_or_insert(error.with_kind(ConnectorErrorKind::Io)),
+                ConnectorErrorKind::Conflict => conflict.get_or_insert(error),
+                LOST => lost.get_or_insert(error),
+                MAYBE_LOST => lost.insert(error),
+                _ => failure.get_or_insert(error),
+            };
         }
     })?
 }
@@ -133,6 +141,15 @@ impl ObjectTarget {
                 deadline.as_secs()
             )));
         };
+        if StoreRefusal::of(&error) == Some(StoreRefusal::InvalidPart)
+            && self.is_missing(&prepared.name).await?
+        {
+            let message = format!(
+                "the store has lost a part of the upload of {}/{}, as MinIO does if a commit is interrupted",
+                self.location.url, prepared.name
+            );
+            return Err(ConnectorError::new(LOST, message).caused_by(error));
+        }
         // In this order: another worker's commit may turn the one into the other at any time.
         let is_upload_gone = match self.location.multipart {
             Some(_) => StoreRefusal::of(&error) == Some(StoreRefusal::NoSuchUpload),
@@ -157,7 +174,10 @@ impl ObjectTarget {
                 "{gone}: the store may still be completing it; retrying"
             ));
         }
-        ConnectorError::conflict(format!("{gone}: {} {COMMITTED_ROWS_LOST}", prepared.rows))
+        ConnectorError::new(
+            MAYBE_LOST,
+            format!("{gone}: {} {COMMITTED_ROWS_LOST}", prepared.rows),
+        )
     }
 
     async fn is_complete(

@@ -21,8 +21,8 @@ use holdfast_common::CheckpointId;
 use holdfast_common::features::CONNECTOR_IDENTITY;
 use holdfast_common::limits::STORAGE_DEADLINE;
 use holdfast_dataflow::connector::{
-    CommitScope, Committable, ConnectorError, EarlyWrites, PrepareJob, Readiness, RowKind, Sink, SinkContext,
-    SinkProperties, SinkState, SinkWriter,
+    CommitScope, Committable, ConnectorError, ConnectorErrorKind, EarlyWrites, PrepareJob, Readiness,
+    RowKind, Sink, SinkContext, SinkProperties, SinkState, SinkWriter,
 };
 use holdfast_storage::object_store::path::Path as ObjectPath;
 use holdfast_storage::object_store::{self, ObjectStore, ObjectStoreExt as _};
@@ -94,9 +94,13 @@ impl Sink for PartitionCommitSink {
             }
             sink = Some((report.waiting, report.parallelism));
         }
-        self.files.commit_in(scope, &files)?;
-        let Some((waiting, parallelism)) = sink else {
-            return Ok(());
+        let published = self.files.commit_in(scope, &files);
+        // An accepted loss is not committed again, so its partitions are committed now.
+        let is_final = published.as_ref().err().is_none_or(|error| {
+            scope.accepts_loss && matches!(error.kind, ConnectorErrorKind::TransactionLost { .. })
+        });
+        let Some((waiting, parallelism)) = sink.filter(|_| is_final) else {
+            return published;
         };
         let location = ObjectLocation::open(&self.url, &self.stores)
             .map_err(|e| ConnectorError::io(e.to_string()).caused_by(e))?;
@@ -109,7 +113,7 @@ impl Sink for PartitionCommitSink {
             checkpoint,
             parallelism,
         };
-        marking.run(&folders, &reached)
+        marking.run(&folders, &reached).and(published)
     }
 
     fn conclude(&self, scope: &CommitScope) -> Result<(), ConnectorError> {

@@ -11,7 +11,7 @@ use arrow::datatypes::{DataType, TimeUnit};
 use arrow::record_batch::RecordBatch;
 use holdfast_base::testing::test_table;
 use holdfast_common::{AttemptId, CheckpointId, JobId};
-use holdfast_dataflow::connector::{RestoredSink, SinkContext, SinkWriter};
+use holdfast_dataflow::connector::{CommitScope, RestoredSink, SinkContext, SinkWriter};
 use std::sync::Arc;
 
 const DAY_MS: i64 = 86_400_000;
@@ -114,6 +114,26 @@ fn a_partition_is_marked_when_all_subtasks_have_passed_it_even_after_a_restart()
             }
             assert_eq!(files(&fixture, "folder_").len(), 0);
         }
+    }
+}
+
+#[test]
+fn a_partition_with_a_lost_upload_is_marked_only_when_a_user_accepts_that() {
+    let [_, fixture] = both(&[POLICY]);
+    let mut writers = [fixture.writer(1, 0), fixture.writer(1, 1)];
+    writers[0].write(&rows(0, &["a"])).unwrap();
+    let committables = writers.map(|mut writer| prepare(&mut *writer, 1)).concat();
+    fixture.sink.commit(CheckpointId(1), &committables).unwrap();
+    // Neither the upload nor its object is left.
+    fixture.recover(2, None);
+    for accepts_loss in [false, true] {
+        let scope = CommitScope {
+            checkpoint: Some(CheckpointId(1)),
+            accepts_loss,
+            ..CommitScope::default()
+        };
+        fixture.sink.commit_in(&scope, &committables).unwrap_err();
+        assert_eq!(files(&fixture, "_SUCCESS").len(), usize::from(accepts_loss));
     }
 }
 

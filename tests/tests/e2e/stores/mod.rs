@@ -1,6 +1,7 @@
 //! Every kind of storage: the conformance suite, refused identities, missing guarantees, and a cluster on each.
 
 mod conformance;
+mod destroyed_uploads;
 
 use crate::savepoints::{drain_and_check, endless};
 use anyhow::{Context, Result, ensure};

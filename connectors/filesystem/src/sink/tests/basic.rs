@@ -225,7 +225,7 @@ fn an_upload_that_was_not_run_goes_with_the_next() {
 }
 
 #[test]
-fn an_upload_that_no_longer_exists_is_a_conflict() {
+fn an_upload_that_no_longer_exists_is_lost() {
     let harness = SinkHarness::new(Some("memory://"), &[]);
     let mut writer = harness.writer(1, 0);
     writer.write(&rows(0..1)).unwrap();
@@ -234,7 +234,8 @@ fn an_upload_that_no_longer_exists_is_a_conflict() {
     harness.recover(2, None);
     let error = harness.sink.commit(CheckpointId(1), &committables).unwrap_err();
     assert!(
-        error.kind == ConnectorErrorKind::Conflict && error.message.contains("no longer exists"),
+        error.kind == ConnectorErrorKind::TransactionLost { is_partial: true }
+            && error.message.contains("no longer exists"),
         "{error}"
     );
 }

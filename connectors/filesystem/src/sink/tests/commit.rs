@@ -8,7 +8,8 @@ use holdfast_dataflow::connector::ConnectorErrorKind;
 /// A consumer has removed a committed file before the commit is repeated: the other files still become visible.
 #[test]
 fn a_removed_file_does_not_block_the_commit_of_the_others() {
-    for path in [None, Some("memory://")] {
+    let lost = ConnectorErrorKind::TransactionLost { is_partial: true };
+    for (path, kind) in [(None, ConnectorErrorKind::Conflict), (Some("memory://"), lost)] {
         let harness = SinkHarness::new(path, &[("sink.rolling-policy.file-size", "20 b")]);
         let mut writer = harness.writer(1, 0);
         writer.write(&rows(0..20)).unwrap();
@@ -22,7 +23,7 @@ fn a_removed_file_does_not_block_the_commit_of_the_others() {
             Some(_) => harness.recover(2, None),
         }
         let error = harness.sink.commit(CheckpointId(1), &committables).unwrap_err();
-        assert!(error.kind == ConnectorErrorKind::Conflict, "{error}");
+        assert!(error.kind == kind, "{error}");
         assert_eq!(harness.visible().len(), rest.len());
     }
 }

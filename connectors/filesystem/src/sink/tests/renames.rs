@@ -52,7 +52,8 @@ fn hidden_files_are_renamed_once_and_abandoned_ones_are_removed() {
     assert!(names()[0].starts_with("part-"));
     let error = harness.sink.commit(CheckpointId(3), &third).unwrap_err();
     assert!(
-        error.kind == ConnectorErrorKind::Conflict && error.message.contains("1 committed rows are lost"),
+        error.kind == ConnectorErrorKind::TransactionLost { is_partial: true }
+            && error.message.contains("1 committed rows are lost"),
         "{error}"
     );
 }

@@ -134,3 +134,28 @@ fn an_upload_that_the_store_is_still_completing_is_not_called_lost() {
         assert_eq!(sink.commit(CheckpointId(1), &committables), Ok(()), "{path}");
     }
 }
+
+#[test]
+fn an_upload_without_its_parts_is_lost_only_if_the_store_has_no_object() {
+    let harness = SinkHarness::new(Some("memory://"), &[]);
+    let mut writer = harness.writer(1, 0);
+    writer.write(&rows(0..2)).unwrap();
+    let committables = prepare(&mut *writer, 1);
+    harness.sink.commit(CheckpointId(1), &committables).unwrap();
+    let missing = "<Error><Code>NoSuchKey</Code></Error>".to_owned();
+    for (object, expected) in [
+        (
+            (404, missing),
+            Err(ConnectorErrorKind::TransactionLost { is_partial: false }),
+        ),
+        ((404, "a proxy's page".to_owned()), Err(ConnectorErrorKind::Io)),
+        ((200, harness.content()), Ok(())),
+    ] {
+        let sink = sink(S3, move |request| match request.contains("uploadId=") {
+            true => (400, "<Error><Code>InvalidPart</Code></Error>".to_owned()),
+            false => object.clone(),
+        });
+        let result = sink.commit(CheckpointId(1), &committables);
+        assert_eq!(result.map_err(|error| error.kind), expected);
+    }
+}
