@@ -9,15 +9,14 @@ use holdfast_machine::{Command, Proposal, Response, SessionSeq};
 #[tokio::test]
 async fn three_coordinators_elect_agree_and_survive_the_leader() {
     let mut cluster = Cluster::start(3).await;
-    let leader = cluster.leader().await;
     for n in 0..50 {
+        let key = format!("k{n}");
         let applied = cluster
-            .node(leader)
-            .propose(put(&format!("k{n}"), n))
-            .await
-            .unwrap();
+            .at_leader(async |node| node.propose(put(&key, n)).await)
+            .await;
         assert!(matches!(applied.response, Response::Kv(entry) if entry.revision == applied.index));
     }
+    let leader = cluster.leader().await;
     let follower = cluster.others(leader)[0];
     assert!(matches!(
         cluster.node(follower).propose(put("x", 0)).await,
@@ -31,11 +30,8 @@ async fn three_coordinators_elect_agree_and_survive_the_leader() {
     cluster.crash(leader).await;
     let next = cluster.leader().await;
     assert_ne!(next, leader);
-    let index = cluster.node(next).read_index().await.unwrap();
-    let state = cluster.node(next).state();
-    assert!(state.applied >= index);
-    assert_eq!(state.kv.len(), 50);
-    cluster.node(next).propose(put("after", 1)).await.unwrap();
+    assert_eq!(cluster.read().await.kv.len(), 50);
+    cluster.write("after").await;
 
     // The dead one comes back from its disk and catches up; all three have the same state.
     cluster.restart(leader).await.unwrap();
@@ -60,13 +56,16 @@ async fn three_coordinators_elect_agree_and_survive_the_leader() {
 #[tokio::test]
 async fn a_request_is_applied_once_however_often_it_is_sent() {
     let cluster = Cluster::start(3).await;
-    let leader = cluster.node(cluster.leader().await);
+    let propose = async |proposal: Proposal| {
+        let applied = cluster.at_leader(async |node| node.propose(proposal.clone()).await);
+        applied.await.response
+    };
     let open = Proposal {
         proposed_ms: 1,
         session: None,
         command: Command::OpenSession { client: "t".into() },
     };
-    let Response::Session(session) = leader.propose(open).await.unwrap().response else {
+    let Response::Session(session) = propose(open).await else {
         panic!("no session")
     };
     let request = Proposal {
@@ -77,8 +76,8 @@ async fn a_request_is_applied_once_however_often_it_is_sent() {
         }),
         ..put("k", 1)
     };
-    let first = leader.propose(request.clone()).await.unwrap().response;
-    let again = leader.propose(request).await.unwrap().response;
+    let first = propose(request.clone()).await;
+    let again = propose(request).await;
     assert_eq!(first, again);
     cluster.stop().await;
 }
@@ -104,9 +103,7 @@ async fn everything_survives_a_crash_of_all() {
         for id in cluster.all() {
             cluster.restart(id).await.unwrap();
         }
-        let leader = cluster.leader().await;
-        cluster.node(leader).read_index().await.unwrap();
-        assert_eq!(cluster.node(leader).state().kv.len(), 130);
+        assert_eq!(cluster.read().await.kv.len(), 130);
         cluster.wait_equal().await;
         cluster.stop().await;
     }
@@ -158,8 +155,8 @@ async fn leadership_is_handed_over_on_request_and_on_shutdown() {
 #[tokio::test]
 async fn members_are_added_and_removed() {
     let mut cluster = Cluster::start(3).await;
+    cluster.write("a").await;
     let leader = cluster.leader().await;
-    cluster.node(leader).propose(put("a", 1)).await.unwrap();
 
     // Not there yet.
     let addr = cluster.addr(NodeId(4));
@@ -171,16 +168,9 @@ async fn members_are_added_and_removed() {
     assert!(matches!(error, MembershipError::Later(_)), "{error}");
 
     cluster.start_node(NodeId(4)).await.unwrap();
-    cluster
-        .node(leader)
-        .add_member(NodeId(4), addr.clone())
-        .await
-        .unwrap();
-    cluster
-        .node(leader)
-        .add_member(NodeId(4), addr.clone())
-        .await
-        .unwrap();
+    cluster.add(NodeId(4)).await;
+    cluster.add(NodeId(4)).await;
+    let leader = cluster.leader().await;
     let moved = MemberAddr {
         rpc: addr.rpc.replace("127.0.0.1", "localhost"),
         ..addr
@@ -268,8 +258,8 @@ async fn a_new_coordinator_waits_beside_one_that_was_replaced() {
 async fn a_wiped_voter_is_replaced_and_one_without_its_log_refused() {
     for store in LOG_STORES {
         let mut cluster = Cluster::start_on(*store, 3).await;
+        cluster.write("a").await;
         let leader = cluster.leader().await;
-        cluster.node(leader).propose(put("a", 1)).await.unwrap();
         let wiped = cluster.others(leader)[0];
         cluster.crash(wiped).await;
         cluster.wipe(wiped);
@@ -306,8 +296,7 @@ async fn a_second_coordinator_on_the_same_directory_is_refused() {
 #[tokio::test]
 async fn addresses_may_change_between_starts() {
     let mut cluster = Cluster::start(3).await;
-    let leader = cluster.leader().await;
-    cluster.node(leader).propose(put("a", 1)).await.unwrap();
+    cluster.write("a").await;
     for id in cluster.ids() {
         cluster.crash(id).await;
     }
@@ -315,8 +304,8 @@ async fn addresses_may_change_between_starts() {
     for id in cluster.all() {
         cluster.restart(id).await.unwrap();
     }
+    cluster.write("b").await;
     let leader = cluster.leader().await;
-    cluster.node(leader).propose(put("b", 2)).await.unwrap();
     cluster.wait_equal().await;
     let shown: Vec<MemberAddr> = cluster
         .node(leader)

@@ -1,10 +1,12 @@
 //! Coordinators in one process, each with its own directory and port, for the tests of the crate.
 #![allow(clippy::unwrap_used)]
 
-use crate::{LogStoreKind, MemberAddr, RaftConfig, RaftHandle, RaftNode, StartError, TimingProfile};
+use crate::{
+    LogStoreKind, MemberAddr, MemberInfo, RaftConfig, RaftHandle, RaftNode, StartError, TimingProfile,
+};
 use holdfast_common::clock::{Random, SharedClock, SharedRandom, SystemClock};
 use holdfast_common::{Incarnation, NodeId};
-use holdfast_machine::{Command, Proposal};
+use holdfast_machine::{Command, Proposal, State};
 use std::collections::BTreeMap;
 use std::io::ErrorKind;
 use std::net::TcpListener;
@@ -121,6 +123,15 @@ impl Cluster {
         });
         let started = futures::future::join_all(starts.collect::<Vec<_>>()).await;
         cluster.nodes = started.into_iter().collect();
+        // A member that crashes before it has stored an entry restarts as one that was never in the cluster.
+        wait_until("every member has stored the cluster's name", || {
+            cluster.nodes.values().any(|node| {
+                let metrics = node.metrics();
+                let has_log = |member: &MemberInfo| member.last_log >= Some(metrics.applied);
+                node.state().cluster.is_some() && metrics.members.iter().all(has_log)
+            })
+        })
+        .await;
         cluster
     }
 
@@ -214,16 +225,33 @@ impl Cluster {
         }
     }
 
-    /// Writes at the current leader, and retries after a leader change, which a busy machine may cause at any time.
-    pub async fn write(&self, key: &str) {
+    /// Calls the current leader, and retries after a leader change. A busy machine may cause one at any time, and on a slow disk
+    /// the loser of an election can still depose its winner.
+    pub async fn at_leader<T, E: std::fmt::Display>(
+        &self,
+        call: impl AsyncFn(&RaftHandle) -> Result<T, E>,
+    ) -> T {
         let start = Instant::now();
         loop {
-            let leader = self.leader().await;
-            match self.node(leader).propose(put(key, 1)).await {
-                Ok(_) => return,
+            match call(self.node(self.leader().await)).await {
+                Ok(answer) => return answer,
                 Err(error) => assert!(start.elapsed() < WAIT_TIMEOUT, "{error}"),
             }
+            tokio::time::sleep(Duration::from_millis(5)).await;
         }
+    }
+
+    pub async fn write(&self, key: &str) {
+        self.at_leader(async |node| node.propose(put(key, 1)).await).await;
+    }
+
+    /// A linearizable read.
+    pub async fn read(&self) -> Arc<State> {
+        let (index, state) = self
+            .at_leader(async |node| node.read_index().await.map(|index| (index, node.state())))
+            .await;
+        assert!(state.applied >= index);
+        state
     }
 
     /// Writes one key until every running coordinator has purged its log beyond `index`. The next snapshot is due only when the
@@ -243,30 +271,15 @@ impl Cluster {
         }
     }
 
-    /// Adds a member at the current leader, with the same retries.
     pub async fn add(&self, id: NodeId) {
-        let start = Instant::now();
-        loop {
-            let leader = self.leader().await;
-            match self.node(leader).add_member(id, self.addr(id)).await {
-                Ok(()) => return,
-                Err(error) => assert!(start.elapsed() < WAIT_TIMEOUT, "{error}"),
-            }
-        }
+        self.at_leader(async |node| node.add_member(id, self.addr(id)).await)
+            .await;
     }
 
-    /// Replaces a member at the current leader, with the same retries. Returns whether the last try found a member to
-    /// replace.
+    /// Returns whether the last try found a member to replace.
     pub async fn replace(&self, id: NodeId, addr: Option<MemberAddr>) -> bool {
-        let start = Instant::now();
-        loop {
-            let leader = self.leader().await;
-            match self.node(leader).replace_member(id, addr.clone()).await {
-                Ok(replaced) => return replaced,
-                Err(error) => assert!(start.elapsed() < WAIT_TIMEOUT, "{error}"),
-            }
-            tokio::time::sleep(Duration::from_millis(20)).await;
-        }
+        self.at_leader(async |node| node.replace_member(id, addr.clone()).await)
+            .await
     }
 
     pub fn set_address(&mut self, id: NodeId, addr: MemberAddr) {
@@ -279,23 +292,14 @@ impl Cluster {
         self.addrs.insert(to, addr);
     }
 
-    /// Removes a member at the current leader, with the same retries.
+    /// Succeeds also if an earlier try has removed the member.
     pub async fn remove(&self, id: NodeId) {
-        let start = Instant::now();
-        loop {
-            let leader = self.leader().await;
-            let member = self
-                .node(leader)
-                .metrics()
-                .members
-                .iter()
-                .any(|member| member.id == id);
-            match self.node(leader).remove_member(id).await {
-                Ok(()) => return,
-                Err(_) if !member => return,
-                Err(error) => assert!(start.elapsed() < WAIT_TIMEOUT, "{error}"),
-            }
-        }
+        self.at_leader(async |node| {
+            let is_member = node.metrics().members.iter().any(|member| member.id == id);
+            let removed = node.remove_member(id).await;
+            if is_member { removed } else { Ok(()) }
+        })
+        .await;
     }
 
     /// Transfers are refused while followers have only just appeared.

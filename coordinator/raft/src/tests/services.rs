@@ -2,7 +2,7 @@
 #![allow(clippy::unwrap_used)]
 
 use crate::LeaderLoss;
-use crate::tests::harness::{Cluster, put, wait_until};
+use crate::tests::harness::{Cluster, wait_until};
 use holdfast_common::NodeId;
 use holdfast_proto::client::client_client::ClientClient;
 use holdfast_proto::client::{
@@ -248,8 +248,8 @@ async fn a_dead_leader_is_noticed_by_its_refused_port() {
     let mut times = Vec::new();
     for _ in 0..3 {
         let mut cluster = Cluster::start(3).await;
+        cluster.write("a").await;
         let leader = cluster.leader().await;
-        cluster.node(leader).propose(put("a", 1)).await.unwrap();
         cluster.wait_equal().await;
         // Connections for the hint are made a moment after the leader is known.
         tokio::time::sleep(Duration::from_millis(300)).await;
@@ -266,7 +266,7 @@ async fn a_dead_leader_is_noticed_by_its_refused_port() {
         let next = cluster.leader().await;
         let missed = cluster.node(next).succession().detected_ago;
         hinted += usize::from(matches!(missed, Some((_, LeaderLoss::Gone))));
-        cluster.node(next).propose(put("b", 2)).await.unwrap();
+        cluster.write("b").await;
         cluster.stop().await;
     }
     times.sort();

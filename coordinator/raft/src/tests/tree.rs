@@ -41,13 +41,8 @@ fn proposal(proposed_ms: u64, batch: Vec<u8>) -> Proposal {
 
 /// Proposes at the current leader until the entry is known to be applied.
 async fn commit(cluster: &Cluster, proposal: Proposal) {
-    for _ in 0..20 {
-        let leader = cluster.leader().await;
-        if let Ok(applied) = cluster.node(leader).propose(proposal.clone()).await {
-            return assert_eq!(applied.response, Response::Done);
-        }
-    }
-    panic!("no leader accepts the entry");
+    let applied = cluster.at_leader(async |node| node.propose(proposal.clone()).await);
+    assert_eq!(applied.await.response, Response::Done);
 }
 
 #[tokio::test]
