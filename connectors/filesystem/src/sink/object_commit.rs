@@ -171,12 +171,16 @@ impl ObjectTarget {
         let is_ever_in_between = !matches!(self.location.kind, StoreKind::Memory | StoreKind::Hdfs);
         if is_ever_in_between && gone_for(&url) < GONE_FOR {
             return ConnectorError::postponed(format!(
-                "{gone}: the store may still be completing it; retrying"
+                "{gone}: the store may still be completing it; retrying for {} minutes before it counts as lost",
+                GONE_FOR.as_secs() / 60
             ));
         }
         ConnectorError::new(
             MAYBE_LOST,
-            format!("{gone}: {} {COMMITTED_ROWS_LOST}", prepared.rows),
+            format!(
+                "{gone}: {} {COMMITTED_ROWS_LOST}, unless a loader has taken the file",
+                prepared.rows
+            ),
         )
     }
 

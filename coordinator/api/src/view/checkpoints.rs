@@ -42,7 +42,13 @@ pub fn checkpoints(cluster_snapshot: ClusterSnapshot<'_>, job: &Job) -> Checkpoi
         },
         summary: summary(job),
         latest: LatestCheckpoints {
-            completed: newest("COMPLETED").or_else(|| newest_in_catalogue(job)),
+            completed: match newest("COMPLETED").or_else(|| newest_in_catalogue(job)) {
+                // Users restore this one, and the job may have retracted the output of a checkpoint that it could not commit.
+                Some(c) if job.status.is_terminal() && c.damaged && c.committed == Some(false) => {
+                    job.latest_restorable().map(|record| of_record(job, record))
+                }
+                completed => completed,
+            },
             savepoint: job
                 .operations
                 .iter()
@@ -315,6 +321,27 @@ mod tests {
         };
         let answer = checkpoints(cluster_snapshot, &state.jobs[&fixture::JOB]);
         assert_eq!(answer.latest.completed.unwrap().id, 2);
+    }
+
+    #[test]
+    fn the_latest_checkpoint_of_an_ended_job_is_not_a_discarded_one() {
+        let (mut state, live) = fixture::running();
+        let job = Arc::make_mut(state.jobs.get_mut(&fixture::JOB).unwrap());
+        job.status = holdfast_machine::state::JobStatus::Canceled;
+        let discarded = job.checkpoints.values_mut().next().unwrap();
+        let previous = Checkpoint {
+            id: holdfast_common::CheckpointId(1),
+            ..discarded.clone()
+        };
+        (discarded.damaged, discarded.committed) = (true, false);
+        job.checkpoints.insert(previous.id, previous);
+        let cluster_snapshot = ClusterSnapshot {
+            state: &state,
+            live: &live,
+            now_ms: 10_500,
+        };
+        let answer = checkpoints(cluster_snapshot, &state.jobs[&fixture::JOB]);
+        assert_eq!(answer.latest.completed.unwrap().id, 1);
     }
 
     #[test]
