@@ -168,13 +168,13 @@ impl OwnMinio {
         Ok(Self { bucket, server })
     }
 
-    /// Leaves all incomplete uploads as MinIO does if their client disconnects while it completes them: without the records of
-    /// their parts.
-    pub fn destroy_uploads(&self) -> Result<()> {
+    /// Leaves all incomplete uploads as MinIO does if their client disconnects while it completes them: without the files that
+    /// match `pattern`. `part.*.meta` are the records of their parts, and `xl.meta` is their own.
+    pub fn destroy_uploads(&self, pattern: &str) -> Result<()> {
         let mut find = Command::new("find");
         find.arg(self.server.2.path().join("data/.minio.sys/multipart"));
         // It fails whenever an upload ends meanwhile.
-        find.args(["-name", "part.*.meta", "-delete"]).output()?;
+        find.args(["-name", pattern, "-delete"]).output()?;
         Ok(())
     }
 }

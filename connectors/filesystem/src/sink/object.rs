@@ -138,9 +138,17 @@ impl Sink for ObjectSink {
         }))
     }
 
-    fn commit(&self, _checkpoint: CheckpointId, committables: &[Committable]) -> Result<(), ConnectorError> {
+    fn commit(&self, checkpoint: CheckpointId, committables: &[Committable]) -> Result<(), ConnectorError> {
+        self.commit_in(&rolling::plain_scope(checkpoint), committables)
+    }
+
+    fn commit_in(&self, scope: &CommitScope, committables: &[Committable]) -> Result<(), ConnectorError> {
         let uploads = committables.iter().map(|c| decode(&c.data));
-        complete_all(&self.target.clone()?, uploads.collect::<Result<_, _>>()?)
+        complete_all(
+            &self.target.clone()?,
+            uploads.collect::<Result<_, _>>()?,
+            scope.is_newest,
+        )
     }
 
     fn conclude(&self, scope: &CommitScope) -> Result<(), ConnectorError> {

@@ -4,6 +4,8 @@
 //! interrupted can destroy its upload: MinIO deletes the records of the parts first, and stops when its client disconnects.
 
 use super::object::{ObjectTarget, PreparedUpload, wait};
+use base64::Engine as _;
+use base64::engine::general_purpose::URL_SAFE_NO_PAD;
 use holdfast_common::limits::{STORAGE_BYTES_PER_SECOND_MIN, STORAGE_DEADLINE};
 use holdfast_common::location::StoreKind;
 use holdfast_common::markers::COMMITTED_ROWS_LOST;
@@ -27,7 +29,10 @@ const GONE_FOR: Duration = Duration::from_secs(600);
 /// Uploads that are remembered as gone. One that is forgotten is waited for once more.
 const GONE_MAX: usize = 10_000;
 
-/// The upload was never visible.
+/// How long a store may go on with a request whose client has disconnected.
+const INTERRUPTED_REQUEST_WAIT: Duration = Duration::from_secs(1);
+
+/// The store has destroyed the upload.
 const LOST: ConnectorErrorKind = ConnectorErrorKind::TransactionLost { is_partial: false };
 /// The store has lost the upload, or a loader has taken its object. Only a user knows which.
 const MAYBE_LOST: ConnectorErrorKind = ConnectorErrorKind::TransactionLost { is_partial: true };
@@ -58,7 +63,26 @@ fn deadline(upload: &PreparedUpload) -> Duration {
     STORAGE_DEADLINE + Duration::from_secs(upload.size / STORAGE_BYTES_PER_SECOND_MIN)
 }
 
-/// Completes uploads; those that are complete already are skipped.
+/// Whether MinIO has made this id, from that of its deployment, a dot and another UUID. The client shows no response headers.
+fn is_minio_upload(id: &str) -> bool {
+    let shape = |byte: &u8| {
+        if byte.is_ascii_hexdigit() {
+            '0'
+        } else {
+            char::from(*byte)
+        }
+    };
+    let text: String = URL_SAFE_NO_PAD
+        .decode(id)
+        .unwrap_or_default()
+        .iter()
+        .map(shape)
+        .collect();
+    text.starts_with("00000000-0000-0000-0000-000000000000.00000000-0000-")
+}
+
+/// Completes uploads; those that are complete already are skipped. `is_recent` is false if the commit may have ended long
+/// ago, as after a disaster recovery.
 ///
 /// # Errors
 /// [`ConnectorError::io`] if the store is unreachable, once the running requests have ended. A conflict or a lost upload is
@@ -66,6 +90,7 @@ fn deadline(upload: &PreparedUpload) -> Duration {
 pub(super) fn complete_all(
     target: &Arc<ObjectTarget>,
     uploads: Vec<PreparedUpload>,
+    is_recent: bool,
 ) -> Result<(), ConnectorError> {
     let rounds = u32::try_from(uploads.len().div_ceil(CONCURRENT_REQUESTS)).unwrap_or(u32::MAX);
     // The call that completes, three looks, and a moment more.
@@ -82,7 +107,7 @@ pub(super) fn complete_all(
             };
             for upload in waiting.by_ref().take(free) {
                 let target = Arc::clone(&target);
-                running.spawn(async move { target.complete(&upload).await });
+                running.spawn(async move { target.complete(&upload, is_recent).await });
             }
             let error = match running.join_next().await {
                 // What may still be made is waited for first.
@@ -105,7 +130,7 @@ pub(super) fn complete_all(
 }
 
 impl ObjectTarget {
-    async fn complete(&self, prepared: &PreparedUpload) -> Result<(), ConnectorError> {
+    async fn complete(&self, prepared: &PreparedUpload, is_recent: bool) -> Result<(), ConnectorError> {
         let path = self.path(&prepared.name)?;
         let deadline = deadline(prepared);
         let outcome = match &self.location.multipart {
@@ -141,14 +166,21 @@ impl ObjectTarget {
                 deadline.as_secs()
             )));
         };
-        if StoreRefusal::of(&error) == Some(StoreRefusal::InvalidPart)
-            && self.is_missing(&prepared.name).await?
-        {
-            let message = format!(
-                "the store has lost a part of the upload of {}/{}, as MinIO does if a commit is interrupted",
-                self.location.url, prepared.name
-            );
-            return Err(ConnectorError::new(LOST, message).caused_by(error));
+        let is_destroyed = match StoreRefusal::of(&error) {
+            Some(StoreRefusal::InvalidPart) => true,
+            // Otherwise a loader is the likelier cause.
+            Some(StoreRefusal::NoSuchUpload) => is_recent && is_minio_upload(&prepared.upload),
+            _ => false,
+        };
+        if is_destroyed {
+            tokio::time::sleep(INTERRUPTED_REQUEST_WAIT).await;
+            if self.is_missing(&prepared.name).await? {
+                let message = format!(
+                    "the store has lost the upload of {}/{}, as MinIO does if a commit is interrupted",
+                    self.location.url, prepared.name
+                );
+                return Err(ConnectorError::new(LOST, message).caused_by(error));
+            }
         }
         // In this order: another worker's commit may turn the one into the other at any time.
         let is_upload_gone = match self.location.multipart {
@@ -234,6 +266,22 @@ impl ObjectTarget {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn only_the_ids_of_minio_are_recognised() {
+        let minio =
+            "08185db4-3a2d-479f-977b-b7e0ba8172b2.bf7570f9-8c1a-4911-bff2-f8ac9dcaf118x1799083859142112693";
+        assert!(is_minio_upload(&URL_SAFE_NO_PAD.encode(minio)));
+        for other in [
+            "",
+            "7",
+            minio,
+            "2~Ar2EkPhlZdCLnBHzFnYbfzPZe9sBq7x",
+            &URL_SAFE_NO_PAD.encode(&minio[37..]),
+        ] {
+            assert!(!is_minio_upload(other), "{other}");
+        }
+    }
 
     #[test]
     fn an_upload_is_gone_since_it_was_first_seen_to_be() {

@@ -12,10 +12,20 @@ use test_kit::wait::LATER;
 
 #[test]
 #[ignore = "needs MinIO"]
-fn a_job_writes_the_rows_of_destroyed_uploads_again() -> Result<()> {
+fn a_job_writes_the_rows_of_lost_parts_again() -> Result<()> {
+    check("lost-parts", "part.*.meta")
+}
+
+#[test]
+#[ignore = "needs MinIO"]
+fn a_job_writes_the_rows_of_lost_uploads_again() -> Result<()> {
+    check("lost-uploads", "xl.meta")
+}
+
+fn check(name: &str, lost_files: &str) -> Result<()> {
     let minio = OwnMinio::start()?;
     let bucket = &minio.bucket;
-    let mut cluster = Cluster::start("destroyed-uploads", bucket.as_storage(Options::relaxed()))?;
+    let mut cluster = Cluster::start(name, bucket.as_storage(Options::relaxed()))?;
     let local = Numbers::lasting(15, &cluster.home().join("out"));
     let remote = Numbers {
         raw: PathBuf::from(bucket.url("raw")),
@@ -28,9 +38,9 @@ fn a_job_writes_the_rows_of_destroyed_uploads_again() -> Result<()> {
     cluster.wait_checkpoints(&id, 2)?;
     // Without a pause, because an upload is committed within milliseconds.
     let began = Instant::now();
-    while !(cluster.exceptions(&id)?.to_string()).contains("has lost a part of the upload") {
+    while !(cluster.exceptions(&id)?.to_string()).contains("has lost the upload") {
         ensure!(began.elapsed() < LATER, "no destroyed upload is reported");
-        minio.destroy_uploads()?;
+        minio.destroy_uploads(lost_files)?;
     }
     cluster.wait_state(&id, "FINISHED", LATER)?;
     let exceptions = cluster.exceptions(&id)?.to_string();

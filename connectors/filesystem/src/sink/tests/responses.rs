@@ -6,7 +6,7 @@ use crate::sink::names::WriterNames;
 use holdfast_base::testing::test_table;
 use holdfast_common::config::Configuration;
 use holdfast_common::{AttemptId, CheckpointId};
-use holdfast_dataflow::connector::{ConnectorErrorKind, Sink};
+use holdfast_dataflow::connector::{CommitScope, ConnectorErrorKind, Sink};
 use holdfast_storage::StoreSettings;
 use std::io::{BufRead, BufReader, Read, Write};
 use std::net::TcpListener;
@@ -157,5 +157,30 @@ fn an_upload_without_its_parts_is_lost_only_if_the_store_has_no_object() {
         });
         let result = sink.commit(CheckpointId(1), &committables);
         assert_eq!(result.map_err(|error| error.kind), expected);
+    }
+}
+
+#[test]
+fn an_upload_that_minio_no_longer_knows_is_lost_unless_its_commit_may_be_old() {
+    let harness = SinkHarness::new(Some("memory://"), &[]);
+    let mut writer = harness.writer(1, 0);
+    writer.write(&rows(0..2)).unwrap();
+    let mut committables = prepare(&mut *writer, 1);
+    let mut record: serde_json::Value = serde_json::from_slice(&committables[0].data).unwrap();
+    record["upload"] =
+        "MDgxODVkYjQtM2EyZC00NzlmLTk3N2ItYjdlMGJhODE3MmIyLmJmNzU3MGY5LThjMWEtNDkxMS1iZmYyLWY4YWM5ZGNhZjExOA"
+            .into();
+    committables[0].data = record.to_string().into();
+    let sink = sink(S3, |request| match request.contains("uploadId=") {
+        true => (404, "<Error><Code>NoSuchUpload</Code></Error>".to_owned()),
+        false => (404, "<Error><Code>NoSuchKey</Code></Error>".to_owned()),
+    });
+    let lost = ConnectorErrorKind::TransactionLost { is_partial: false };
+    for (is_newest, expected) in [(true, lost), (false, ConnectorErrorKind::Io)] {
+        let scope = CommitScope {
+            is_newest,
+            ..CommitScope::default()
+        };
+        assert_eq!(sink.commit_in(&scope, &committables).unwrap_err().kind, expected);
     }
 }
