@@ -98,6 +98,7 @@ async fn run(command: &CliCommand) -> Result<Exit, CliError> {
         CliCommand::Update(args) => lifecycle::update(args).await,
         CliCommand::Apply(args) => lifecycle::apply(args).await,
         CliCommand::Rescale(args) => lifecycle::rescale(args).await,
+        CliCommand::Accept(args) => lifecycle::accept(args).await,
         CliCommand::Resnapshot(args) => lifecycle::resnapshot(args).await,
         CliCommand::Takeover(args) => commands::takeover::takeover(args).await,
         CliCommand::Savepoint(args) => lifecycle::savepoint(args).await,

@@ -16,6 +16,9 @@ pub const LEVEL_MIN: u32 = FEATURE_LEVEL - 1;
 /// From this level on an update may start all sources and operators without their state.
 pub const STATE_RESETS: u32 = 6;
 
+/// From this level on the Raft log records the loss that blocks a job, and its acceptance. Below it, a loss is a permanent error.
+pub const LOSSES: u32 = 6;
+
 /// The version that a checkpoint's manifest names in a cluster at this level. A coordinator refuses the manifests of later
 /// versions, so during a rolling upgrade a newer leader names the version that the others still run.
 #[must_use]

@@ -21,6 +21,7 @@ pub mod keys;
 pub mod layout;
 pub mod limits;
 pub mod location;
+pub mod loss;
 pub mod markers;
 pub mod memory;
 pub mod plan_rules;

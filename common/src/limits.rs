@@ -73,6 +73,8 @@ pub const SESSION_WINDOW: usize = 256;
 pub const SESSIONS_MAX: usize = 10_000;
 /// Exceptions kept per job, as in Flink (`web.exception-history-size`).
 pub const EXCEPTIONS_PER_JOB: usize = 16;
+/// The accepted losses that a job remembers. It needs one only until a checkpoint is past it, and a user accepts each by hand.
+pub const ACCEPTED_LOSSES_PER_JOB: usize = 1000;
 
 /// Savepoints, updates and rescales that a job remembers. Half of them may be unfinished.
 pub const OPERATIONS_PER_JOB: usize = 32;

@@ -43,6 +43,20 @@ export async function cancel(jid, name) {
     ask({title: 'Cancelling failed', body: h('p', sentence(error.message)), confirm: 'Close'}));
 }
 
+/** Accepts the loss that blocks a job if the user confirms it. */
+async function acceptLoss({jid, name, standstill: {loss, error}}) {
+  const confirmed = await ask({
+    title: 'Accept this loss?',
+    body: [h('p.name', name), h('p', sentence(error)), h('p.remark', 'The job resumes, and blocks again at any other loss.')],
+    confirm: 'Accept and resume',
+    dismiss: 'Keep it blocked',
+    danger: true,
+  });
+  if (!confirmed) return;
+  await request('PUT', `jobs/${jid}/accepted-losses/${loss}`).catch(error =>
+    ask({title: 'The acceptance was rejected', body: h('p', sentence(error.message)), confirm: 'Close'}));
+}
+
 export class JobView {
   /** The last answers that only one tab needs. */
   answers = {};
@@ -115,6 +129,7 @@ export class JobView {
     return [
       h('div.heading', h('h1', job.name), badge(job.state),
         isLive && h('div.buttons',
+          features['web-submit-sql'] && job.standstill?.loss && h('button.danger', {onclick: () => acceptLoss(job)}, 'Accept loss'),
           h('button', {onclick: () => savepoint(job, features['web-cancel'])}, 'Savepoint'),
           features['web-rescale'] && h('button', {onclick: () => rescale(job)}, 'Rescale'),
           features['web-cancel'] && h('button.danger', {onclick: () => cancel(job.jid, job.name)}, 'Cancel'))),

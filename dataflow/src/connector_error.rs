@@ -21,6 +21,8 @@ pub enum ConnectorErrorKind {
     /// A permanent error: the same input fails in the same way. The text names the position (file and line, or topic,
     /// partition and offset) and the remedy, and has nothing that varies between attempts.
     Data,
+    /// A [`crate::loss::Loss`] that no user has accepted. It is never a dead letter, and never retried.
+    Loss,
     /// IO failed; trying again may help. The text names the object.
     Io,
     /// A sync failed: what it was to make durable may be gone, and a second sync of a file would not tell. So the attempt fails,

@@ -15,6 +15,7 @@ pub mod graph;
 pub mod guarantee;
 pub mod identity;
 pub mod ineffective_options;
+pub mod loss;
 pub mod nested;
 pub mod operator;
 pub mod option_table;

@@ -6,13 +6,21 @@
 use crate::compatibility::replanning::sides_with_null_keys;
 use crate::expr::Term;
 use crate::graph::{JobGraph, OperatorNode, TableSpec};
-use crate::operator::OperatorSpec;
+use crate::loss::Loss;
+use crate::operator::{
+    AggregateFunction, AggregateSpec, BuiltInAggregation, OperatorSpec, OverFunction, OverWindowSpec,
+};
 use crate::resnapshot::SnapshotSupport;
+use holdfast_common::JobId;
 use holdfast_common::plan_rules::{PlanRelease, PlanRules};
 use std::collections::{BTreeMap, BTreeSet};
 
 /// The values of `scan.startup.mode` with which a source reads all rows of its table.
 const COMPLETE_STARTUP_MODES: [&str; 3] = ["earliest-offset", "initial", "snapshot"];
+
+/// What is wrong with the state of an operator that [`has_rounded_sums`].
+pub(crate) const ROUNDED_SUMS: &str = "its sums of floats keep the rounding errors of values that were retracted before release \
+                                       0.4.0, until their group or frame is empty";
 
 /// Why a retraction may miss its row in an operator's state. By default there is no such reason.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
@@ -32,6 +40,54 @@ pub fn with_retraction_rules(rules: PlanRules) -> PlanRules {
         collected_lookups: true,
         null_join_keys: true,
         ..rules
+    }
+}
+
+/// Whether a release has subtracted floats from an operator's stored sums with rounding. An error then outlasts the value that
+/// has caused it, and the state does not show how large it is.
+#[must_use]
+pub fn has_rounded_sums(stored_by: PlanRelease, spec: &OperatorSpec) -> bool {
+    stored_by < PlanRelease::V0_4 && retracts_float_sums(spec)
+}
+
+/// The loss by which such state blocks its job. One acceptance covers all operators.
+#[must_use]
+pub fn rounded_sums_loss(job: JobId, operator: &str) -> Loss {
+    let message = format!(
+        "{operator}: {ROUNDED_SUMS}. For exact sums, compute them again with `holdfast update {job} FILE --reset-state \
+         --allow-non-restored-state`"
+    );
+    Loss::new("restores of sums with old rounding errors", "", message)
+}
+
+fn retracts_float_sums(spec: &OperatorSpec) -> bool {
+    let sums_floats = |call: &AggregateSpec| {
+        use AggregateFunction::{Avg, SquaredDeviations, Sum};
+        matches!(call.function, Sum | Avg | SquaredDeviations) && call.result.is_floating()
+    };
+    let in_groups = |retracts: bool, calls: &[AggregateSpec]| retracts && calls.iter().any(sums_floats);
+    let in_frames = |window: &OverWindowSpec| {
+        let mut calls = window.calls.iter();
+        window.frame.start.is_some()
+            && calls.any(|call| matches!(call, OverFunction::Aggregate(call) if sums_floats(call)))
+    };
+    match spec {
+        OperatorSpec::GroupAggregate(groups) => in_groups(groups.retracts, &groups.aggregates),
+        OperatorSpec::WindowAggregate(windows) => in_groups(windows.retracts, &windows.aggregates),
+        OperatorSpec::FiringWindow(firing) => {
+            in_groups(firing.aggregate.retracts, &firing.aggregate.aggregates)
+        }
+        OperatorSpec::OverAggregate(over) => in_frames(&over.window),
+        OperatorSpec::UpdatingOver(over) => in_frames(&over.window),
+        OperatorSpec::UserAggregate(user) => match &user.built_in {
+            BuiltInAggregation::Groups { spec, .. } => in_groups(spec.retracts, &spec.aggregates),
+            BuiltInAggregation::Windows { spec, .. } => in_groups(spec.retracts, &spec.aggregates),
+            BuiltInAggregation::FiringWindows(firing) => {
+                in_groups(firing.aggregate.retracts, &firing.aggregate.aggregates)
+            }
+            BuiltInAggregation::Frames(_) => false,
+        },
+        _ => false,
     }
 }
 

@@ -1,6 +1,8 @@
 //! Warnings that a task reports to the user: skipped rows, values that became NULL, a first line that was read as a header.
 //! Each kind is counted, and its first occurrence is kept as an example. The CLI shows them when a run ends.
 //!
+//! A warning is a cost, or a loss that the script has asked for. Any other wrong or missing row is a [`Loss`].
+//!
 //! ```
 //! use holdfast_dataflow::warnings::Warnings;
 //!
@@ -11,6 +13,10 @@
 //! assert_eq!(text, "rows left out since they could not be read: 3 (first: in/a.csv, line 3: 'x' is no INT)");
 //! ```
 
+use crate::connector::ConnectorError;
+use crate::loss::Loss;
+use holdfast_common::loss::LossId;
+use std::collections::BTreeSet;
 use std::fmt;
 use std::sync::{Mutex, PoisonError};
 
@@ -64,9 +70,31 @@ impl fmt::Display for TaskWarning {
 #[derive(Debug, Default)]
 pub struct Warnings {
     kinds: Mutex<Vec<TaskWarning>>,
+    accepted_losses: BTreeSet<LossId>,
 }
 
 impl Warnings {
+    /// The warnings of a task whose job may go past these losses.
+    #[must_use]
+    pub fn accepting(accepted_losses: BTreeSet<LossId>) -> Self {
+        Self {
+            kinds: Mutex::default(),
+            accepted_losses,
+        }
+    }
+
+    /// Counts an accepted loss as a warning. Call it before emitting, writing or checkpointing anything after the loss.
+    ///
+    /// # Errors
+    /// If no user has accepted the loss. The error must fail the task, and its message must stay part of the task's.
+    pub fn block_unless_accepted(&self, loss: &Loss) -> Result<(), ConnectorError> {
+        if !self.accepted_losses.contains(&loss.id()) {
+            return Err(loss.to_error());
+        }
+        self.report(loss.kind, 1, || format!("accepted: {}", loss.message));
+        Ok(())
+    }
+
     /// Counts `times` more cases of `what`. `example` is only asked for the first one.
     pub fn report(&self, what: &str, times: u64, example: impl FnOnce() -> String) {
         let mut kinds = self.kinds.lock().unwrap_or_else(PoisonError::into_inner);

@@ -260,6 +260,17 @@ pub struct ResnapshotArgs {
     pub detach: bool,
 }
 
+/// The arguments of `accept`.
+#[derive(Debug, Args)]
+pub struct AcceptArgs {
+    /// Which job
+    #[command(flatten)]
+    pub job: JobArgs,
+    /// The loss, by the id in the job's error; by default the one that blocks the job now
+    #[arg(value_name = "LOSS")]
+    pub loss: Option<holdfast_common::loss::LossId>,
+}
+
 /// The arguments of `rescale`.
 #[derive(Debug, Args)]
 pub struct RescaleArgs {

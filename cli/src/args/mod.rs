@@ -79,6 +79,8 @@ pub enum CliCommand {
     Rescale(RescaleArgs),
     /// Read a CDC table's rows again while the job runs, and keep its state
     Resnapshot(ResnapshotArgs),
+    /// Accept the loss that blocks a job, and resume the job
+    Accept(AcceptArgs),
     /// Continue a Flink job without losing or repeating a row
     Takeover(TakeoverArgs),
     /// Take a savepoint of a job, or delete one

@@ -41,6 +41,7 @@ fn action(method: &Method, path: &str) -> Option<&'static str> {
         ["jobs", _, "checkpoints"] => "checkpoint",
         ["jobs", _, "updates"] => "update",
         ["jobs", _, "resnapshots"] => "resnapshot",
+        ["jobs", _, "accepted-losses", _] => "accept",
         ["jobs", _, "rescales" | "resource-requirements"] => "rescale",
         ["backup"] => "backup",
         ["restore" | "recovery", ..] => "recover",

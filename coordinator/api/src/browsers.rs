@@ -121,6 +121,7 @@ impl BrowserPolicy {
                     || path == "/catalog"
                     || path.starts_with("/artifacts/")
                     || path.starts_with("/functions/")
+                    || path.contains("/accepted-losses/")
                     || path.ends_with("/updates")
                     || path.ends_with("/resnapshots"))
                     && !self.submit =>

@@ -128,6 +128,7 @@ impl State {
             Command::RecordDamage { .. }
             | Command::TransactionLost { .. }
             | Command::AcceptRestore { .. } => fallback::dispatch(self, command),
+            Command::AcceptLoss { job, loss } => crate::losses::accept(self, *job, *loss),
             Command::RequestOperation { .. }
             | Command::AdvanceOperation { .. }
             | Command::SetParallelismBounds { .. } => crate::operations::transitions::dispatch(self, command),

@@ -6,6 +6,7 @@
 use crate::state::JobFailure;
 use holdfast_common::CheckpointId;
 use holdfast_common::clock::UnixMillis;
+use holdfast_common::loss::LossId;
 use std::collections::BTreeSet;
 
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -19,6 +20,15 @@ pub enum BlockReason {
     /// The same error has failed it twice. Its attempts are dry runs until one gets past the error. They share the number of
     /// the attempt that failed.
     PermanentError(JobFailure),
+    /// A table would be wrong if it went on. It gets no attempt, because a restart may not meet the loss again.
+    Loss(BlockingLoss),
+}
+
+/// A loss that no user has accepted.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct BlockingLoss {
+    pub id: LossId,
+    pub failure: JobFailure,
 }
 
 /// A job's newest checkpoints are unusable. Until an attempt falls back to an older one, their output is visible and they can
@@ -70,6 +80,7 @@ pub(crate) enum Unblock {
     PlanReplaced,
     /// By an update or its rollback.
     ScriptReplaced,
+    LossAccepted,
     JobEnded,
 }
 
@@ -78,8 +89,9 @@ impl BlockReason {
     fn rank(&self) -> u8 {
         match self {
             Self::CorruptCheckpoint(_) | Self::LostTransaction(_) => 0,
-            Self::OutOfMemory(_) => 1,
-            Self::PermanentError(_) => 2,
+            Self::Loss(_) => 1,
+            Self::OutOfMemory(_) => 2,
+            Self::PermanentError(_) => 3,
         }
     }
 
@@ -92,6 +104,7 @@ impl BlockReason {
             // An ended job keeps this reason, because it is part of the digest that released versions compute.
             Self::OutOfMemory(_) => matches!(event, TasksRan | PlanReplaced),
             Self::PermanentError(_) => matches!(event, ErrorPassed | ScriptReplaced | JobEnded),
+            Self::Loss(_) => matches!(event, LossAccepted | ScriptReplaced | JobEnded),
         }
     }
 }
@@ -126,7 +139,7 @@ impl Blocked {
             BlockReason::CorruptCheckpoint(fallback) | BlockReason::LostTransaction(fallback) => {
                 fallback.is_waiting()
             }
-            BlockReason::OutOfMemory(_) => true,
+            BlockReason::OutOfMemory(_) | BlockReason::Loss(_) => true,
             BlockReason::PermanentError(_) => false,
         })
     }
@@ -136,7 +149,7 @@ impl Blocked {
     pub fn fails_tasks(&self) -> bool {
         self.reasons().any(|reason| match reason {
             BlockReason::CorruptCheckpoint(_) | BlockReason::LostTransaction(_) => false,
-            BlockReason::OutOfMemory(_) | BlockReason::PermanentError(_) => true,
+            BlockReason::OutOfMemory(_) | BlockReason::PermanentError(_) | BlockReason::Loss(_) => true,
         })
     }
 
@@ -150,6 +163,14 @@ impl Blocked {
     pub fn permanent_error(&self) -> Option<&JobFailure> {
         self.reasons().find_map(|reason| match reason {
             BlockReason::PermanentError(failure) => Some(failure),
+            _ => None,
+        })
+    }
+
+    #[must_use]
+    pub fn loss(&self) -> Option<&BlockingLoss> {
+        self.reasons().find_map(|reason| match reason {
+            BlockReason::Loss(loss) => Some(loss),
             _ => None,
         })
     }

@@ -4,6 +4,7 @@ use crate::operations::{InitialState, OperationRequest, OperationStep};
 use crate::state::{JobFailure, JobStatus, KvEntry, SlotAssignment};
 use holdfast_common::catalog::DefinitionWrites;
 use holdfast_common::clock::UnixMillis;
+use holdfast_common::loss::LossId;
 use holdfast_common::{AttemptId, CheckpointId, ClusterId, Incarnation, JobId, LeaderEpoch, NodeId};
 use prost::bytes::Bytes;
 use std::collections::BTreeMap;
@@ -254,6 +255,11 @@ pub enum Command {
         /// Its newest restorable checkpoint, the one with a lost transaction, or `None` to start from nothing.
         checkpoint: Option<CheckpointId>,
     },
+    /// A user lets a job go past one occurrence of a loss. From feature level 6 on.
+    AcceptLoss {
+        job: JobId,
+        loss: LossId,
+    },
     /// Asks for a checkpoint, a savepoint, an update or a rescale. From feature level 3 on.
     RequestOperation {
         job: JobId,
@@ -480,6 +486,8 @@ pub enum FailureCause {
     Other,
     /// The same input fails in the same way. If the job has had this error before, it is blocked.
     Permanent,
+    /// A table would be wrong if the job went on, so it is blocked at once. From feature level 6 on.
+    Loss(LossId),
     /// A dry run has got past the error.
     Resolved,
     /// A worker has stopped the attempt for lack of memory.

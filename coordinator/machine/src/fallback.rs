@@ -106,7 +106,8 @@ fn does_not_wait(job: &Job) -> Rejection {
     ))
 }
 
-fn report(job: &mut Job, message: String, now_ms: UnixMillis) {
+/// Adds an event to the job's exception history.
+pub(crate) fn report(job: &mut Job, message: String, now_ms: UnixMillis) {
     let failure = JobFailure {
         at_ms: now_ms,
         attempt_number: job.attempts,

@@ -6,7 +6,7 @@
 //! ```
 
 use crate::apply::{ApplyResult, bounded};
-use crate::blocked::{BlockReason, Blocked, OutOfMemory, Unblock};
+use crate::blocked::{BlockReason, Blocked, BlockingLoss, OutOfMemory, Unblock};
 use crate::changes::StateChange;
 use crate::command::{Command, FailureCause, Rejection, Response};
 use crate::levels::{COMMIT_DEADLINES, ENDED_JOBS, JOB_HISTORY};
@@ -193,6 +193,7 @@ fn submit(state: &mut State, command: &Command) -> ApplyResult {
         is_cleaned_up: false,
         owes_last_commit: false,
         abandoned_commit: None,
+        accepted_losses: std::collections::VecDeque::new(),
         summary: None,
         exceptions: VecDeque::new(),
         next_checkpoint: CheckpointId(1),
@@ -330,6 +331,12 @@ fn start_attempt(
             format!("job {id} must be restored from {newest:?}, its newest checkpoint, not {restore:?}");
         return Err(Rejection::Conflict(text));
     }
+    if let Some(loss) = job.blocked.loss() {
+        return Err(Rejection::Conflict(format!(
+            "job {id} is blocked by the loss {}",
+            loss.id
+        )));
+    }
     crate::fallback::fall_back(job, now_ms)?;
     job.owes_last_commit |= records_last_commit && restore.is_some();
     let is_dry_run = job.blocked.needs_dry_run();
@@ -431,7 +438,7 @@ fn count_failure(job: &mut Job, counts: FailureCounting, now_ms: UnixMillis) {
     }
 }
 
-/// Begins or ends the block by a permanent error. True if the failure only confirms the block, and so needs no exception.
+/// Begins or ends the block by a permanent error or a loss. True if the failure only confirms the block, and so needs no exception.
 fn update_permanent_error(job: &mut Job, failure: &JobFailure, cause: FailureCause) -> bool {
     match cause {
         FailureCause::Other | FailureCause::OutOfMemory { .. } | FailureCause::WorkerDied { .. } => {}
@@ -442,6 +449,12 @@ fn update_permanent_error(job: &mut Job, failure: &JobFailure, cause: FailureCau
                 ..failure.clone()
             }));
             return since_ms.is_some();
+        }
+        // The acceptance may have overtaken the failure.
+        FailureCause::Loss(id) if job.accepted_losses.contains(&id) => {}
+        FailureCause::Loss(id) => {
+            let failure = failure.clone();
+            job.blocked.set(BlockReason::Loss(BlockingLoss { id, failure }));
         }
         // Another error than before: the job may have got past the earlier one.
         FailureCause::Permanent | FailureCause::Resolved => job.blocked.lift(Unblock::ErrorPassed),
@@ -466,7 +479,7 @@ fn record_for_placement(job: &mut Job, failure: &JobFailure, cause: FailureCause
         }
         // A job in a dry run never comes to run in the log.
         FailureCause::Permanent | FailureCause::Resolved => job.blocked.lift(Unblock::TasksRan),
-        FailureCause::Other => {}
+        FailureCause::Other | FailureCause::Loss(_) => {}
     }
 }
 

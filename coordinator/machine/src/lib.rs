@@ -22,6 +22,7 @@ pub mod invariants;
 mod jobs;
 mod kv;
 mod levels;
+mod losses;
 pub mod operations;
 pub mod recovery;
 pub mod recovery_wait;

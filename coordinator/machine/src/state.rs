@@ -6,6 +6,7 @@ pub use crate::checkpoint_status::{CheckpointDefect, CheckpointEvent, Checkpoint
 use crate::operations::{EncodedStateMapping, Operation, ParallelismBounds, ReplacedScript};
 use holdfast_common::catalog::CatalogStore;
 use holdfast_common::clock::UnixMillis;
+use holdfast_common::loss::LossId;
 use holdfast_common::{AttemptId, CheckpointId, ClusterId, Incarnation, JobId, LeaderEpoch, NodeId};
 use holdfast_tree::DataTree;
 use imbl::OrdMap;
@@ -155,6 +156,8 @@ pub struct Job {
     pub owes_last_commit: bool,
     /// The last such work that was given up, at its end or after an update.
     pub abandoned_commit: Option<holdfast_proto::command::AbandonedCommit>,
+    /// The losses that its attempts go past, newest last; bounded by [`holdfast_common::limits::ACCEPTED_LOSSES_PER_JOB`].
+    pub accepted_losses: VecDeque<LossId>,
     /// Set soon after its end, so that listing it needs no plan.
     pub summary: Option<holdfast_proto::command::EndedJobSummary>,
     /// The first checkpoint id that is not reserved.

@@ -262,6 +262,7 @@ fn name_of(reason: &BlockReason) -> &'static str {
         BlockReason::LostTransaction(_) => "lost",
         BlockReason::OutOfMemory(_) => "memory",
         BlockReason::PermanentError(_) => "error",
+        BlockReason::Loss(_) => "loss",
     }
 }
 

@@ -68,7 +68,7 @@ pub use mapping::{
     LaterMapping, OperatorMapping, PartsMapping, Recomputation, ReplacedLocation, StateMapping,
 };
 pub use matching::{Comparison, compare};
-pub use replanning::{ROUNDED_SUMS, RuleSearch, has_other_plan, retracts_float_sums};
+pub use replanning::{RuleSearch, has_other_plan};
 pub use report::{ChangedSetting, StateEntry, StateOutcome, StateReport};
 pub use rewinding::{LaterOutput, on_fallback, rewind, rewind_again, shared_sinks};
 pub use source_edits::SourceEdits;

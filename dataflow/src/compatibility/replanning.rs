@@ -3,7 +3,8 @@
 use super::steps::operators;
 use super::{ChangedSetting, Comparison, JobDescription, StateOutcome};
 use crate::graph::JobGraph;
-use crate::operator::{AggregateFunction, AggregateSpec, JoinKind, JoinSpec, OperatorSpec, OverFunction};
+use crate::operator::{JoinKind, JoinSpec, OperatorSpec};
+use crate::outdated_state::{ROUNDED_SUMS, has_rounded_sums};
 use holdfast_common::config::options::PLAN_DISABLED_RULES;
 use holdfast_common::features::{FEATURE_LEVEL, LEVEL_MIN};
 use holdfast_common::plan_rules::{PlanRelease, PlanRule, PlanRules};
@@ -13,9 +14,6 @@ const NULL_KEYS: &str =
     "its former plan has not stored the rows with a NULL key, so their retractions will be missed";
 const NO_KEY: &str = "the join has no key as it is written, so it runs in a single subtask and compares every pair of rows: unless \
                       one side has few rows, give each table an equality with those before it, outside of any OR";
-/// What is wrong with the state that release 0.3.0 or an earlier one has stored for an operator that [`retracts_float_sums`].
-pub const ROUNDED_SUMS: &str = "its sums of floats keep the rounding errors that they had before release 0.4.0, until their \
-                                group or frame is empty; a job that starts without state has exact sums";
 
 /// Finds the rules with which a script takes stored state: each wanted rule, unless it loses state. The caller plans the script
 /// with each candidate, and reports its losses.
@@ -87,29 +85,6 @@ impl RuleSearch {
     }
 }
 
-/// Whether an operator subtracts floats from a sum, so that a rounding error can outlast the value that has caused it.
-#[must_use]
-pub fn retracts_float_sums(spec: &OperatorSpec) -> bool {
-    let sums_floats = |call: &AggregateSpec| {
-        use AggregateFunction::{Avg, SquaredDeviations, Sum};
-        matches!(call.function, Sum | Avg | SquaredDeviations) && call.result.is_floating()
-    };
-    let has_sums = |retracts: bool, calls: &[AggregateSpec]| retracts && calls.iter().any(sums_floats);
-    match spec {
-        OperatorSpec::GroupAggregate(groups) => has_sums(groups.retracts, &groups.aggregates),
-        OperatorSpec::WindowAggregate(windows) => has_sums(windows.retracts, &windows.aggregates),
-        OperatorSpec::FiringWindow(firing) => {
-            has_sums(firing.aggregate.retracts, &firing.aggregate.aggregates)
-        }
-        OperatorSpec::OverAggregate(over) => {
-            let mut calls = over.window.calls.iter();
-            over.window.frame.start.is_some()
-                && calls.any(|call| matches!(call, OverFunction::Aggregate(call) if sums_floats(call)))
-        }
-        _ => false,
-    }
-}
-
 /// Whether a side of a join emits the rows that have no partner.
 fn is_outer(join: &JoinSpec, side: usize) -> bool {
     matches!(
@@ -173,18 +148,17 @@ pub(super) fn mark(comparison: &mut Comparison, stored: &JobDescription, planned
             to: missing(to),
         });
     }
-    if stored.release() < PlanRelease::V0_4 {
-        mark_rounded_sums(comparison, planned);
-    }
+    mark_rounded_sums(comparison, stored.release(), planned);
     if !from.null_join_keys {
         mark_missing_null_keys(comparison, planned);
     }
 }
 
-fn mark_rounded_sums(comparison: &mut Comparison, planned: &JobGraph) {
-    for node in operators(planned).filter(|node| retracts_float_sums(&node.spec)) {
+fn mark_rounded_sums(comparison: &mut Comparison, stored_by: PlanRelease, planned: &JobGraph) {
+    for node in operators(planned).filter(|node| has_rounded_sums(stored_by, &node.spec)) {
         let entry = comparison.entry_of(planned, node);
         if let Some(entry) = entry.filter(|entry| entry.outcome == StateOutcome::Kept) {
+            entry.is_loss = true;
             entry.append_note(ROUNDED_SUMS);
         }
     }

@@ -13,6 +13,7 @@ use holdfast_common::config::{ConfigError, Configuration};
 use holdfast_common::features::LEVEL_MIN;
 use holdfast_common::ids::ParseIdError;
 use holdfast_common::inject::{self, bugs, points};
+use holdfast_common::loss::LossId;
 use holdfast_common::{AttemptId, CheckpointId, Incarnation, JobId, VertexId};
 use holdfast_dataflow::compatibility::{StateMapping, on_fallback};
 use holdfast_dataflow::graph::JobGraph;
@@ -209,6 +210,7 @@ async fn deploy_tasks(work: &DeployWork, job: JobId, attempt: AttemptId) -> Resu
             is_dry_run: command.dry_run,
             retry_rejected_rows: command.retry_rejected_rows,
             failed_records: command.failed_records.clone(),
+            accepted_losses: command.accepted_losses.iter().copied().map(LossId).collect(),
         },
     };
     let deployed = services.engine.deploy(deployment).await;

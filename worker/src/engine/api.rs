@@ -5,6 +5,7 @@ use crate::operators::OperatorError;
 use crate::state::StateError;
 use crate::state::runs::ObjectReader;
 use holdfast_common::config::Configuration;
+use holdfast_common::loss::LossId;
 use holdfast_common::{AttemptId, CheckpointId, Incarnation, JobId, VertexId};
 use holdfast_dataflow::compatibility::StateMapping;
 use holdfast_dataflow::connector::{Committable, PrepareJob, RestoredSink};
@@ -13,7 +14,7 @@ use holdfast_dataflow::udf::FunctionRuntime;
 use holdfast_dataflow::write_lease::WriteLease;
 use holdfast_proto::control::TaskStatus;
 use holdfast_proto::snapshot::{KeyGroupState, ObjectRef, OperatorState, SubtaskState};
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 use std::net::IpAddr;
 use std::path::PathBuf;
@@ -81,6 +82,8 @@ pub struct ErrorHandling {
     pub retry_rejected_rows: bool,
     /// See [`holdfast_dataflow::rejection::Rejections::earlier_failures`].
     pub failed_records: Vec<String>,
+    /// The losses that the attempt goes past.
+    pub accepted_losses: BTreeSet<LossId>,
 }
 
 /// A checkpoint's state, as far as this worker's vertices need it.

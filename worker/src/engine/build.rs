@@ -34,6 +34,7 @@ use holdfast_dataflow::connector::ConnectorRegistry;
 use holdfast_dataflow::expr::{CurrentWatermark, InlineFunctions, RuntimeContext};
 use holdfast_dataflow::graph::{Edge, Partitioning, Vertex};
 use holdfast_dataflow::operator::OperatorSpec;
+use holdfast_dataflow::warnings::Warnings;
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -238,7 +239,9 @@ impl TaskBuilder<'_> {
                 };
                 let is_sink = self.deployment.graph.outputs(vertex.id).next().is_none();
                 let waker = self.waker(vertex.id, subtask);
-                let cell = TaskCell::new(id, vertex.chain.len(), is_sink, waker, now_ms);
+                let mut cell = TaskCell::new(id, vertex.chain.len(), is_sink, waker, now_ms);
+                let accepted_losses = self.deployment.errors.accepted_losses.clone();
+                cell.counters.warnings = Arc::new(Warnings::accepting(accepted_losses));
                 for (node, meter) in vertex.chain.iter().zip(cell.meters.iter()) {
                     meter.report_state(self.env.memory.operator(&node.uid, subtask));
                 }

@@ -26,6 +26,7 @@ pub(crate) struct SteppedServices {
     pub registry: Arc<dyn ConnectorRegistry>,
     pub functions: Arc<dyn FunctionRuntime>,
     pub runtime: RuntimeContext,
+    pub errors: super::ErrorHandling,
 }
 
 /// The tasks of one attempt, with their events.
@@ -48,6 +49,7 @@ impl SteppedAttempt {
             registry,
             functions,
             runtime,
+            errors,
         } = outside;
         let (incarnation, events) = (Incarnation(1), EventQueue::default());
         let here = SlotLocation {
@@ -59,7 +61,7 @@ impl SteppedAttempt {
             attempt: AttemptId(1),
             plan: String::new(),
             feature_level: holdfast_common::features::FEATURE_LEVEL,
-            errors: super::ErrorHandling::default(),
+            errors,
             lease: Default::default(),
             functions: Some(functions),
             settings: Configuration::from_pairs(&graph.settings)?,

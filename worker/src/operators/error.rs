@@ -122,9 +122,10 @@ impl OperatorFailure {
                 | UdfErrorKind::Unavailable => ErrorKind::Retriable,
             },
             Self::Connector { source, .. } => match source.kind {
-                ConnectorErrorKind::Data | ConnectorErrorKind::Definition | ConnectorErrorKind::Conflict => {
-                    ErrorKind::Permanent
-                }
+                ConnectorErrorKind::Data
+                | ConnectorErrorKind::Loss
+                | ConnectorErrorKind::Definition
+                | ConnectorErrorKind::Conflict => ErrorKind::Permanent,
                 ConnectorErrorKind::Io
                 | ConnectorErrorKind::Sync
                 | ConnectorErrorKind::Postponed

@@ -20,7 +20,7 @@ pub use example::Example;
 pub use savepoints::TestSavepoint;
 
 use crate::engine::stepped::{SteppedAttempt, SteppedServices};
-use crate::engine::{CapturedState, EngineEvent, RestoreState};
+use crate::engine::{CapturedState, EngineEvent, ErrorHandling, RestoreState};
 use crate::flow::cell::Mail;
 use crate::state::retained::RetainedState;
 use crate::state::spill::SpillStoreFactory;
@@ -30,6 +30,7 @@ use holdfast_common::clock::{Clock, Random};
 use holdfast_common::config::Configuration;
 use holdfast_common::config::options::CHECKPOINT_INLINE;
 use holdfast_common::keygroup::key_hash;
+use holdfast_common::loss::LossId;
 use holdfast_common::{CheckpointId, VertexId};
 use holdfast_dataflow::compatibility::UpdateHistory;
 use holdfast_dataflow::connector::Committable;
@@ -96,6 +97,8 @@ pub struct TestHarness {
     pub settings: Configuration,
     /// Which values the next attempt stores in chunks or in pieces.
     pub chunk_sizes: ChunkSizes,
+    /// The losses that the next attempt goes past.
+    pub accepted_losses: std::collections::BTreeSet<LossId>,
     /// What the job reads and writes.
     pub tables: Arc<TextTables>,
     /// Runs its user-defined functions.
@@ -135,6 +138,7 @@ impl TestHarness {
                 1 => ChunkSizes::TINY,
                 _ => ChunkSizes::TINY_PIECES,
             },
+            accepted_losses: std::collections::BTreeSet::new(),
             tables: Arc::default(),
             functions: TestFunctions::default(),
             clock: Arc::default(),
@@ -225,6 +229,10 @@ impl TestHarness {
                 registry: Arc::new(registry),
                 functions: Arc::new(self.functions.clone()),
                 runtime,
+                errors: ErrorHandling {
+                    accepted_losses: self.accepted_losses.clone(),
+                    ..ErrorHandling::default()
+                },
             },
             spill_stores,
             self.chunk_sizes,

@@ -1,6 +1,7 @@
 //! After any series of edits, each aggregate has exactly the rows since the update at which the report said "starts empty".
 
 use crate::{TABLES, feed, restart, started, update};
+use holdfast_common::loss::LossId;
 use holdfast_dataflow::compatibility::{CompareOptions, JobDescription, StateOutcome, compare_with};
 use holdfast_worker::testing::TestHarness;
 use std::collections::{BTreeMap, BTreeSet};
@@ -134,13 +135,16 @@ fn type_of(aggregate: usize) -> &'static str {
 }
 
 #[test]
-fn sums_of_floats_from_before_release_0_4_are_reported() {
+fn sums_of_floats_from_before_release_0_4_block_until_accepted() {
     for (level, table, is_reported) in [("3", "r", true), ("3", "t", false), ("4", "r", false)] {
         let sums = format!("SELECT k, SUM(CAST(a AS DOUBLE)) FROM {table} GROUP BY k");
         let mut job = started(&sums, 0);
-        job.settings.set("pipeline.plan-level", level).unwrap();
-        restart(&mut job);
         job.checkpoint().unwrap();
+        job.settings.set("pipeline.plan-level", level).unwrap();
+        let refusal = job.start(1, crate::BACKENDS[0]).err();
+        let loss = refusal.and_then(|error| LossId::named_in(&error.to_string()));
+        assert_eq!(loss.is_some(), is_reported, "{table} at level {level}");
+        job.accepted_losses.extend(loss);
         restart(&mut job);
         let warnings = format!("{:?}", job.warnings());
         assert_eq!(warnings.contains("rounding errors"), is_reported, "{warnings}");
@@ -154,7 +158,8 @@ fn sums_of_floats_from_before_release_0_4_are_reported() {
             false,
             &CompareOptions::default(),
         );
-        let report = format!("{:?}", comparison.report);
-        assert_eq!(report.contains("rounding errors"), is_reported, "{report}");
+        let mut losses = comparison.report.entries.iter().filter(|entry| entry.is_loss);
+        let is_refused = losses.any(|entry| format!("{:?}", entry.note).contains("rounding errors"));
+        assert_eq!(is_refused, is_reported, "{:?}", comparison.report);
     }
 }

@@ -3,12 +3,14 @@
 //! Each asks for an operation under an id of its own choice, so that it can repeat the request at another leader, and then
 //! waits until the log has the outcome.
 
+mod accept;
 mod apply;
 mod rescale;
 mod resnapshot;
 mod savepoint;
 mod update;
 
+pub use accept::accept;
 pub use apply::apply;
 pub use rescale::rescale;
 pub use resnapshot::resnapshot;

@@ -2,6 +2,7 @@
 //! response is the request's id, which makes retries idempotent.
 
 mod later_output;
+mod losses;
 pub(super) mod new_job;
 pub(super) mod other_jobs;
 mod replaced_state;
@@ -19,7 +20,7 @@ use super::{Api, ApiError};
 use axum::extract::{Path, State};
 use axum::http::StatusCode;
 use axum::response::{IntoResponse, Response};
-use axum::routing::{get, post};
+use axum::routing::{get, post, put};
 use axum::{Json, Router};
 use bytes::Bytes;
 use holdfast_common::JobId;
@@ -54,6 +55,7 @@ pub(super) fn routes() -> Router<Arc<Api>> {
         .route("/jobs/{job}/updates", post(updates::update))
         .route("/jobs/{job}/updates/explain", post(updates::explain))
         .route("/jobs/{job}/resnapshots", post(resnapshots::resnapshot))
+        .route("/jobs/{job}/accepted-losses/{loss}", put(losses::accept))
         .route("/jobs/{job}/rescales", post(rescales::rescale))
         .route(
             "/jobs/{job}/resource-requirements",

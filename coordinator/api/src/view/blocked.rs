@@ -1,7 +1,8 @@
-//! Why a job is blocked: by a permanent error or a lack of memory. The log records it, or a sink reports a
+//! Why a job is blocked: by a loss, a permanent error or a lack of memory. The log records it, or a sink reports a
 //! blocked row.
 
 use super::ClusterSnapshot;
+use holdfast_common::loss::LossId;
 use holdfast_common::memory::format_bytes;
 use holdfast_machine::blocked::BlockReason;
 use holdfast_machine::state::{Job, JobStatus};
@@ -10,6 +11,8 @@ use holdfast_rest::model::BlockedInfo;
 const DRY_RUN_ADVICE: &str = "it keeps its checkpoint, writes nothing, and resumes automatically if the error goes away. If the \
      error names no remedy and one input record is the cause, correct or remove it (in Kafka, delete the records up to \
      that one, and no later one), or use TRY_CAST for a value that cannot be converted";
+const LOSS_DURING_UPGRADE_ADVICE: &str = "it keeps its checkpoint and writes nothing. To go on with this loss, finish the \
+     upgrade with `holdfast features enable`, and run `holdfast accept` with the job";
 const HELD_ROW_ADVICE: &str = "the sink retries every few seconds and repeats no other row; the job resumes automatically once the target \
      accepts the row. The table option 'dead-letter.table' skips a row that is itself at fault, but none for a fault of the \
      whole table";
@@ -36,12 +39,28 @@ pub fn blocked(cluster_snapshot: ClusterSnapshot<'_>, job: &Job) -> Option<Block
                 format_bytes(stop.slot_bytes)
             ),
             is_out_of_memory: true,
+            loss: None,
         }),
         BlockReason::PermanentError(failure) => Some(BlockedInfo {
             since: failure.at_ms,
             error: failure.message.clone(),
-            advice: DRY_RUN_ADVICE.to_owned(),
+            advice: match LossId::named_in(&failure.message) {
+                Some(_) => LOSS_DURING_UPGRADE_ADVICE.to_owned(),
+                None => DRY_RUN_ADVICE.to_owned(),
+            },
             is_out_of_memory: false,
+            loss: LossId::named_in(&failure.message).map(|id| id.to_string()),
+        }),
+        BlockReason::Loss(loss) => Some(BlockedInfo {
+            since: loss.failure.at_ms,
+            error: loss.failure.message.clone(),
+            advice: format!(
+                "it keeps its checkpoint and writes nothing. To go on with this loss, or after you have repaired it, run \
+                 `holdfast accept {} {}`",
+                job.id, loss.id
+            ),
+            is_out_of_memory: false,
+            loss: Some(loss.id.to_string()),
         }),
     });
     logged.or_else(|| blocked_row(cluster_snapshot, job))
@@ -64,5 +83,6 @@ fn blocked_row(cluster_snapshot: ClusterSnapshot<'_>, job: &Job) -> Option<Block
         error: row.error.clone(),
         advice: HELD_ROW_ADVICE.to_owned(),
         is_out_of_memory: false,
+        loss: None,
     })
 }

@@ -140,6 +140,7 @@ fn job() -> Job {
         is_cleaned_up: false,
         owes_last_commit: false,
         abandoned_commit: None,
+        accepted_losses: std::collections::VecDeque::new(),
         summary: None,
         exceptions: VecDeque::from([JobFailure {
             at_ms: 9_500,

@@ -449,7 +449,9 @@ pub(super) fn waits(cluster_snapshot: ClusterSnapshot<'_>, job: &Job) -> bool {
         .as_ref()
         .is_some_and(|attempt| attempt.running_ms.is_none());
     let needs_attempt = matches!(job.status, JobStatus::Created | JobStatus::Restarting) && !is_placed;
-    needs_attempt && cluster_snapshot.now_ms > job.restart_at_ms.max(job.status_ms) + 1000
+    needs_attempt
+        && job.blocked.loss().is_none()
+        && cluster_snapshot.now_ms > job.restart_at_ms.max(job.status_ms) + 1000
 }
 
 /// Flink calls back pressure high from a half on. A job over files is always as fast as its slowest task, so this asks for more.

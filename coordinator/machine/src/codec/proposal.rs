@@ -11,6 +11,7 @@ use super::{
 use crate::command::{
     CheckpointDetails, Command, FailureCause, KvChange, KvWrite, Proposal, SessionSeq, SubmitOptions,
 };
+use holdfast_common::loss::LossId;
 use holdfast_common::{AttemptId, CheckpointId, ClusterId, Incarnation, JobId, LeaderEpoch, NodeId};
 use holdfast_proto::command as pb;
 use pb::proposal::Command as Wire;
@@ -55,6 +56,7 @@ impl Command {
             | Self::SubmitJob { .. }
             | Self::CancelJob { .. }
             | Self::AcceptRestore { .. }
+            | Self::AcceptLoss { .. }
             | Self::ChangeCatalog { .. }
             | Self::RequestOperation { .. }
             | Self::SetParallelismBounds { .. }
@@ -317,12 +319,17 @@ fn job_command_to(command: &Command) -> Wire {
             cause: match cause {
                 FailureCause::Other => pb::FailureCause::Other,
                 FailureCause::Permanent => pb::FailureCause::Permanent,
+                FailureCause::Loss(_) => pb::FailureCause::Loss,
                 FailureCause::Resolved => pb::FailureCause::Resolved,
                 FailureCause::OutOfMemory { .. } => pb::FailureCause::OutOfMemory,
                 FailureCause::WorkerDied { was_full: false } => pb::FailureCause::WorkerDied,
                 FailureCause::WorkerDied { was_full: true } => pb::FailureCause::WorkerDiedFull,
             }
             .into(),
+            loss: match cause {
+                FailureCause::Loss(id) => id.0,
+                _ => 0,
+            },
             slot_bytes: match cause {
                 FailureCause::OutOfMemory { slot_bytes } => *slot_bytes,
                 _ => 0,
@@ -459,6 +466,10 @@ fn checkpoint_command_to(command: &Command) -> Wire {
             checkpoint: checkpoint.0,
             reason: reason.clone(),
             obstacle: obstacle.clone(),
+        }),
+        Command::AcceptLoss { job: id, loss } => Wire::AcceptLoss(pb::AcceptLoss {
+            job: job(*id),
+            loss: loss.0,
         }),
         Command::AcceptRestore { job: id, checkpoint } => Wire::AcceptRestore(pb::AcceptRestore {
             job: job(*id),
@@ -630,6 +641,7 @@ fn command_from(epoch: LeaderEpoch, wire: Wire) -> Result<Command> {
             cause: match pb::FailureCause::try_from(c.cause).map_err(|_| unknown("failure cause"))? {
                 pb::FailureCause::Other => FailureCause::Other,
                 pb::FailureCause::Permanent => FailureCause::Permanent,
+                pb::FailureCause::Loss => FailureCause::Loss(LossId(c.loss)),
                 pb::FailureCause::Resolved => FailureCause::Resolved,
                 pb::FailureCause::OutOfMemory => FailureCause::OutOfMemory {
                     slot_bytes: c.slot_bytes,
@@ -711,6 +723,10 @@ fn checkpoint_command_from(epoch: LeaderEpoch, wire: Wire) -> Result<Command> {
             checkpoint: CheckpointId(c.checkpoint),
             reason: c.reason,
             obstacle: c.obstacle,
+        },
+        Wire::AcceptLoss(c) => Command::AcceptLoss {
+            job: job_from(&c.job)?,
+            loss: LossId(c.loss),
         },
         Wire::AcceptRestore(c) => Command::AcceptRestore {
             job: job_from(&c.job)?,

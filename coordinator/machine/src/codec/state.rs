@@ -6,12 +6,13 @@ use super::operations::{
 };
 use super::response::{response_from, response_to};
 use super::{CodecError, Result, status_from, status_to, unknown, wide, wide_bytes};
-use crate::blocked::{BlockReason, Blocked, Fallback, OutOfMemory};
+use crate::blocked::{BlockReason, Blocked, BlockingLoss, Fallback, OutOfMemory};
 use crate::operations::ParallelismBounds;
 use crate::state::{
     Attempt, Checkpoint, CheckpointDefect, CheckpointOutcome, CheckpointStats, CheckpointStatus,
     ClientSession, ClusterIdentity, Job, JobFailure, LeaderClaim, RegisteredWorker, Sharing, SlotAssignment,
 };
+use holdfast_common::loss::LossId;
 use holdfast_common::{AttemptId, CheckpointId, ClusterId, Incarnation, JobId, LeaderEpoch, NodeId};
 use holdfast_proto::command as pb;
 
@@ -164,6 +165,12 @@ fn put_block_reason(wire: &mut pb::Job, reason: &BlockReason) {
             });
         }
         BlockReason::PermanentError(failure) => wire.standstill = Some(failure_to(failure)),
+        BlockReason::Loss(loss) => {
+            wire.blocking_loss = Some(pb::BlockingLoss {
+                id: loss.id.0,
+                failure: Some(failure_to(&loss.failure)),
+            });
+        }
     }
 }
 
@@ -187,6 +194,12 @@ fn take_blocked(wire: &mut pb::Job) -> Blocked {
         blocked.set(BlockReason::OutOfMemory(OutOfMemory {
             failure: failure_from(stop.failure.unwrap_or_default()),
             slot_bytes: stop.slot_bytes,
+        }));
+    }
+    if let Some(loss) = wire.blocking_loss.take() {
+        blocked.set(BlockReason::Loss(BlockingLoss {
+            id: LossId(loss.id),
+            failure: failure_from(loss.failure.unwrap_or_default()),
         }));
     }
     if let Some(failure) = wire.standstill.take() {
@@ -320,6 +333,8 @@ pub(super) fn job_to(job: &Job) -> pb::Job {
         failure_times_ms: job.failure_times_ms.iter().copied().collect(),
         failures_evicted: job.failures_evicted,
         standstill: None,
+        blocking_loss: None,
+        accepted_losses: job.accepted_losses.iter().map(|loss| loss.0).collect(),
         out_of_memory: None,
         damage: None,
         worker_deaths_ms: job.worker_deaths_ms.iter().copied().collect(),
@@ -388,6 +403,7 @@ pub(super) fn job_from(mut wire: pb::Job) -> Result<Job> {
         is_cleaned_up: wire.is_cleaned_up,
         owes_last_commit: wire.owes_last_commit,
         abandoned_commit: wire.abandoned_commit,
+        accepted_losses: wire.accepted_losses.into_iter().map(LossId).collect(),
         summary: wire.summary,
         exceptions: wire.exceptions.into_iter().map(failure_from).collect(),
         next_checkpoint: CheckpointId(wire.next_checkpoint),

@@ -171,6 +171,7 @@ impl<'a> Ctx<'a> {
 
     /// Ends the attempt with this failure, as soon as no other proposal is pending.
     pub(super) fn fail(&mut self, detected: DetectedFailure) {
+        let detected = detected.with_loss(self.job, self.state.feature_level);
         self.shared.failures.report(detected);
     }
 

@@ -12,11 +12,12 @@ use super::view::last_reports;
 use super::{Ctx, Flow, JobEvent, JobPart, PartWatch, Purpose, assignment};
 use crate::leader::input::LogLevel;
 use crate::leader::restart::RestartDecision;
-use holdfast_common::CheckpointId;
 use holdfast_common::limits::CANCEL_WAIT;
+use holdfast_common::loss::LossId;
 use holdfast_common::markers::NOT_RESTORABLE;
+use holdfast_common::{CheckpointId, features};
 use holdfast_machine::command::{Command, FailureCause};
-use holdfast_machine::state::JobFailure;
+use holdfast_machine::state::{Job, JobFailure};
 use prost::bytes::Bytes;
 
 /// The limit of a failure's message. The log keeps more, so it compares the very text that the leader has compared.
@@ -31,6 +32,8 @@ pub(super) enum DetectedCause {
     Permanent,
     /// A permanent error has recurred, and blocks the job until its next dry run.
     Recurring { delay_ms: u64 },
+    /// A loss that no user has accepted. It blocks the job under every restart strategy.
+    Loss(LossId),
     /// A dry run has got past the permanent error.
     Resolved,
     /// No restart can help.
@@ -58,6 +61,7 @@ impl DetectedCause {
             Self::Transient | Self::Terminal => (FailureCause::Other, None),
             Self::Permanent => (FailureCause::Permanent, None),
             Self::Recurring { delay_ms } => (FailureCause::Permanent, Some(delay_ms)),
+            Self::Loss(id) => (FailureCause::Loss(id), Some(0)),
             Self::Resolved => (FailureCause::Resolved, Some(0)),
             Self::Exempt { delay_ms } => (FailureCause::Other, Some(delay_ms)),
             Self::Moved | Self::WorkerLeft { .. } => (FailureCause::Other, Some(0)),
@@ -101,6 +105,17 @@ impl DetectedFailure {
         Self::of(DetectedCause::Exempt { delay_ms: 0 }, message)
     }
 
+    /// The failure as a loss, if its message names one that the job has not accepted.
+    pub(super) fn with_loss(mut self, job: &Job, feature_level: u32) -> Self {
+        let loss = LossId::named_in(&self.message).filter(|id| !job.accepted_losses.contains(id));
+        match loss.filter(|_| matches!(self.cause, DetectedCause::Transient | DetectedCause::Permanent)) {
+            Some(id) if feature_level >= features::LOSSES => self.cause = DetectedCause::Loss(id),
+            Some(_) => self.cause = DetectedCause::Permanent,
+            None => {}
+        }
+        self
+    }
+
     /// Names the worker on which the failure has occurred.
     pub(super) fn on(mut self, worker: impl Into<String>) -> Self {
         self.worker = worker.into();
@@ -119,12 +134,16 @@ pub(super) struct PendingFailures {
 }
 
 impl PendingFailures {
-    /// The first reason counts, but a lost worker or a permanent error explains the failure of the tasks around it.
+    /// The first reason counts, but a lost worker or a permanent error explains the failure of the tasks around it. A loss
+    /// outranks them, because the next attempt may not meet it again.
     pub(super) fn report(&mut self, detected: DetectedFailure) {
-        use DetectedCause::{Exempt, Moved, Permanent, Transient};
+        use DetectedCause::{Exempt, Loss, Moved, Permanent, Terminal, Transient};
         let is_better = detected.cause.is_worker_lost() || detected.cause == Permanent;
-        let explains =
-            |known: &DetectedFailure| is_better && matches!(known.cause, Transient | Exempt { .. } | Moved);
+        let explains = |known: &DetectedFailure| match (known.cause, detected.cause) {
+            (Loss(_) | Terminal, _) => false,
+            (_, Loss(_)) => true,
+            (known, _) => is_better && matches!(known, Transient | Exempt { .. } | Moved),
+        };
         if self.failure.as_ref().is_none_or(explains) {
             self.failure = Some(detected);
         }

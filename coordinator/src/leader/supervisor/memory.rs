@@ -68,7 +68,8 @@ impl MemoryStops {
     /// that a worker has stopped has failed for that reason.
     pub(super) fn explain(&mut self, ctx: &Ctx<'_>, detected: DetectedFailure) -> DetectedFailure {
         let job = ctx.job;
-        let is_explained = detected.cause == DetectedCause::Terminal || detected.cause.is_worker_lost();
+        let is_explained = matches!(detected.cause, DetectedCause::Terminal | DetectedCause::Loss(_))
+            || detected.cause.is_worker_lost();
         let is_open = !is_explained && ctx.phase() != JobPhase::Waiting;
         let Some(attempt) = job.attempt.as_ref().filter(|_| is_open) else {
             return detected;

@@ -11,6 +11,7 @@ mod failures;
 pub(crate) mod fakes;
 mod harness;
 mod last_commit;
+mod losses;
 mod lost_transactions;
 mod memory;
 mod moves;

@@ -74,7 +74,7 @@ pub struct EventTimeStall {
     pub advice: String,
 }
 
-/// Why a job is blocked: a permanent error, or too little memory.
+/// Why a job is blocked: a loss, a permanent error, or too little memory.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct BlockedInfo {
     /// Since when, in milliseconds since the epoch.
@@ -86,6 +86,9 @@ pub struct BlockedInfo {
     /// It waits for workers with more memory.
     #[serde(default, rename = "out-of-memory")]
     pub is_out_of_memory: bool,
+    /// The id of the loss that a user can accept.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub loss: Option<String>,
 }
 
 impl BlockedInfo {
@@ -94,6 +97,7 @@ impl BlockedInfo {
     pub fn cause(&self) -> &'static str {
         match self.is_out_of_memory {
             true => "because of insufficient memory",
+            false if self.loss.is_some() => "because of data loss",
             false => "because of a permanent error",
         }
     }

@@ -21,14 +21,12 @@ use holdfast_common::inject::bugs;
 use holdfast_common::keygroup::range_of;
 use holdfast_common::limits::HELD_CHANGES_INTERVAL;
 use holdfast_common::plan_rules::PlanRelease;
-use holdfast_dataflow::compatibility::{
-    OperatorMapping, ROUNDED_SUMS, StateHistory, StateMapping, retracts_float_sums,
-};
+use holdfast_dataflow::compatibility::{OperatorMapping, StateHistory, StateMapping};
 use holdfast_dataflow::connector::{SinkContext, SourceContext, SourceReader, SplitState};
 use holdfast_dataflow::expr::CurrentWatermark;
 use holdfast_dataflow::graph::{OperatorNode, Vertex};
 use holdfast_dataflow::operator::{OperatorSpec, SourceSpec};
-use holdfast_dataflow::outdated_state::OutdatedState;
+use holdfast_dataflow::outdated_state::{OutdatedState, has_rounded_sums, rounded_sums_loss};
 use holdfast_dataflow::rejection::Rejections;
 use holdfast_dataflow::resnapshot::{SnapshotSupport, TruncateContext, WrittenRows};
 use holdfast_dataflow::takeover::{MidInputStart, RequiredHistory, TakeoverRole};
@@ -344,13 +342,9 @@ impl TaskBuilder<'_> {
         };
         let mut operator = operators::build(&node.spec, context)?;
         if let Some(state) = inherited.state {
-            let is_old_job = PlanRelease::of_job(&self.deployment.graph.settings) < PlanRelease::V0_4;
-            if subtask == 0 && is_old_job && retracts_float_sums(&node.spec) {
-                let what = "operators whose sums may have old rounding errors";
-                let label = operator_label(&node.name, &node.lines);
-                cell.counters
-                    .warnings
-                    .set(what, 1, || format!("{label}: {ROUNDED_SUMS}"));
+            if has_rounded_sums(PlanRelease::of_job(&self.deployment.graph.settings), &node.spec) {
+                let loss = rounded_sums_loss(self.deployment.job, &operator_label(&node.name, &node.lines));
+                cell.counters.warnings.block_unless_accepted(&loss)?;
             }
             let is_rescaled = state.parallelism() != vertex.parallelism;
             let read =

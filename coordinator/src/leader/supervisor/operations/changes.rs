@@ -257,7 +257,10 @@ pub(in crate::leader::supervisor) fn revert_update(ctx: &mut Ctx<'_>, detected: 
         | DetectedCause::Moved
         | DetectedCause::Resolved
         | DetectedCause::Recurring { .. } => true,
-        DetectedCause::Permanent | DetectedCause::Terminal | DetectedCause::OutOfMemory { .. } => false,
+        DetectedCause::Permanent
+        | DetectedCause::Loss(_)
+        | DetectedCause::Terminal
+        | DetectedCause::OutOfMemory { .. } => false,
     };
     if is_excused || ctx.shared.plans.is_planning() {
         return false;

@@ -163,9 +163,7 @@ pub(super) fn step_without_checkpoint(ctx: &Ctx<'_>, operation: &Operation) -> O
     Some(match (job.latest_restorable(), operation.after_savepoint()) {
         (Some(newest), Some(_)) if !is_drain(operation) => OperationStep::Pin(newest.id),
         _ => OperationStep::Fail(
-            "the job is blocked by a permanent error and takes no checkpoints; `holdfast job` shows the \
-             error"
-                .to_owned(),
+            "the job is blocked and takes no checkpoints; `holdfast job` shows why".to_owned(),
         ),
     })
 }

@@ -243,6 +243,7 @@ fn send_deploy(ctx: &mut Ctx<'_>, attempt: &Attempt, worker: Incarnation) {
         output_directories: job.output_directories.clone(),
         retry_rejected_rows: retries_rejected_rows(ctx, attempt),
         failed_records: failed_records(ctx, attempt),
+        accepted_losses: job.accepted_losses.iter().map(|loss| loss.0).collect(),
     });
     ctx.send(worker, body);
 }

@@ -55,6 +55,10 @@ impl JobPart for Scheduling {
         if ctx.phase() != JobPhase::Waiting {
             return Flow::Continue;
         }
+        if ctx.job.blocked.loss().is_some() {
+            self.wait = SlotWait::default();
+            return Flow::Stop;
+        }
         let previous = ctx.shared.operations.previous_slots(ctx.job);
         let is_ready = ctx.shared.plans.shape().is_some() && !ctx.shared.tracker.is_undecided();
         if self.restart_delay_ms(ctx) > 0 {

@@ -76,6 +76,7 @@ impl SlowJob {
         let graph = holdfast_sql::plan(&script, &Configuration::default(), &*parts).unwrap();
         assert!(graph.vertices.len() > 1, "{}", graph.canonical_text());
         let services = SteppedServices {
+            errors: crate::engine::ErrorHandling::default(),
             registry: parts.clone(),
             functions: parts,
             runtime: RuntimeContext {

@@ -1,0 +1,87 @@
+//! The id of one occurrence of data loss.
+//!
+//! A loss reaches the leader as the message of a failed task, deployment or commit, often wrapped in other errors. The id is
+//! therefore a code within that message, which users also pass to `holdfast accept`.
+
+use std::fmt;
+use std::str::FromStr;
+use xxhash_rust::xxh3::xxh3_64;
+
+/// What precedes an id in a message.
+const CODE_PREFIX: &str = "data loss ";
+const HEX_DIGITS: usize = 12;
+
+/// Names one occurrence of a loss within a job. Every attempt that meets the occurrence computes the same id.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
+pub struct LossId(pub u64);
+
+/// Text that is not the id of a loss.
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+#[error(
+    "invalid loss id '{0}': expected the {HEX_DIGITS} hexadecimal digits that follow 'data loss' in the job's error"
+)]
+pub struct InvalidLossId(String);
+
+impl LossId {
+    /// The id of the loss of this kind at this occurrence. Ids are stored, so the hash never changes.
+    #[must_use]
+    pub fn of(kind: &str, occurrence: &str) -> Self {
+        Self(xxh3_64(format!("{kind}\0{occurrence}").as_bytes()) >> (64 - 4 * HEX_DIGITS))
+    }
+
+    /// The words by which a message names the loss.
+    #[must_use]
+    pub fn code(self) -> String {
+        format!("{CODE_PREFIX}{self}")
+    }
+
+    /// The first loss whose [`Self::code`] is in a message.
+    #[must_use]
+    pub fn named_in(message: &str) -> Option<Self> {
+        let mut candidates = message.split(CODE_PREFIX).skip(1);
+        candidates.find_map(|rest| rest.get(..HEX_DIGITS)?.parse().ok())
+    }
+}
+
+impl fmt::Display for LossId {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "{:0HEX_DIGITS$x}", self.0)
+    }
+}
+
+impl FromStr for LossId {
+    type Err = InvalidLossId;
+
+    fn from_str(text: &str) -> Result<Self, InvalidLossId> {
+        let is_id = text.len() == HEX_DIGITS && text.bytes().all(|byte| byte.is_ascii_hexdigit());
+        let id = u64::from_str_radix(text, 16).ok().filter(|_| is_id);
+        id.map(Self).ok_or_else(|| InvalidLossId(text.to_owned()))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use proptest::prelude::*;
+
+    proptest! {
+        #[test]
+        fn a_wrapped_message_names_its_loss(occurrence in ".*", before in "[^d]*", after in ".*") {
+            let id = LossId::of("kind", &occurrence);
+            prop_assert_eq!(LossId::named_in(&format!("{before}{}: {after}", id.code())), Some(id));
+        }
+    }
+
+    #[test]
+    fn other_text_names_no_loss() {
+        for text in [
+            "",
+            "data loss ",
+            "data loss is possible here",
+            "data loss +123456789ab",
+            "0123456789ab",
+        ] {
+            assert_eq!(LossId::named_in(text), None, "{text}");
+        }
+    }
+}
