@@ -83,6 +83,12 @@ impl Warnings {
         }
     }
 
+    /// Whether a user has accepted the loss. Nothing is counted.
+    #[must_use]
+    pub fn has_accepted(&self, loss: &Loss) -> bool {
+        self.accepted_losses.contains(&loss.id())
+    }
+
     /// Counts an accepted loss as a warning. Call it before emitting, writing or checkpointing anything after the loss.
     ///
     /// # Errors
