@@ -19,6 +19,9 @@ pub const STATE_RESETS: u32 = 6;
 /// From this level on the Raft log records the loss that blocks a job, and its acceptance. Below it, a loss is a permanent error.
 pub const LOSSES: u32 = 6;
 
+/// From this level on a Kafka position records a sweep of its table. Below it, what a sweep would repair is a loss.
+pub const KAFKA_SWEEPS: u32 = 6;
+
 /// The version that a checkpoint's manifest names in a cluster at this level. A coordinator refuses the manifests of later
 /// versions, so during a rolling upgrade a newer leader names the version that the others still run.
 #[must_use]
