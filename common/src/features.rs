@@ -22,6 +22,9 @@ pub const LOSSES: u32 = 6;
 /// From this level on a Kafka position records a sweep of its table. Below it, what a sweep would repair is a loss.
 pub const KAFKA_SWEEPS: u32 = 6;
 
+/// From this level on a `jdbc` scan reads in the order of a key, and its position has that key and the table's schema.
+pub const SCAN_KEYS: u32 = 6;
+
 /// The version that a checkpoint's manifest names in a cluster at this level. A coordinator refuses the manifests of later
 /// versions, so during a rolling upgrade a newer leader names the version that the others still run.
 #[must_use]
