@@ -3,14 +3,14 @@
 //! The library's cluster client retries by itself and sends a pipeline to one node. The sink needs each command's own reply
 //! to keep a key's order, so it routes here, over the library's plain connections.
 
-use super::connection::RedisConnection;
+use super::connection::{RedisConnection, RestartProbes, ServerRun};
 use super::fence::RedisFence;
 use super::layout::{CommandLayout, RedisWrite};
 use super::refusal::RedisRefusal;
 use super::transport::{RedisTls, connect};
+use super::witness::{RedisEntry, Witnesses};
 use holdfast_base::async_sink::pipeline::ItemOutcome;
 use holdfast_dataflow::connector::{Changelog, SinkContext};
-use holdfast_dataflow::warnings::Warnings;
 use redis::cluster_routing::Slot;
 use redis::{ErrorKind, RedisConnectionInfo, RedisError, RedisResult, ServerError, Value};
 use std::collections::{BTreeMap, BTreeSet, HashMap};
@@ -24,8 +24,6 @@ const REPETITION_TIMEOUT: Duration = Duration::from_secs(120);
 const LARGE_DROPS_MAX: u32 = 2;
 /// A connection may end during its fence because a newer attempt has ended it. If so many do, a proxy is missing `CLIENT`.
 const FENCE_TRIES: u32 = 2;
-const MAYBE_RESTARTED: &str =
-    "reconnections to a Redis server without INFO, which may have restarted and lost its latest rows";
 const FAILOVER_POLL_INTERVAL: Duration = Duration::from_millis(100);
 
 /// A host and a port.
@@ -59,20 +57,31 @@ struct RedisRoutes {
     other: RedisAddress,
 }
 
+impl RedisRoutes {
+    fn owner(&self, key: &[u8]) -> &RedisAddress {
+        self.slots
+            .get(&Slot::for_key(key))
+            .map_or(&self.other, Arc::as_ref)
+    }
+}
+
 pub(super) struct RedisClient<'a> {
     endpoint: &'a RedisEndpoint,
     /// The servers to ask for routes: those of the options, and the masters of a cluster. They rotate after a failure, since
     /// one that is cut off answers with old routes.
     seeds: Vec<RedisAddress>,
     layout: &'a CommandLayout,
-    /// The servers that have applied commands since the last barrier, each with its `run_id` at the first of them.
-    written: BTreeMap<RedisAddress, Option<String>>,
+    /// The servers that have applied commands since the last barrier, each with its process at the first of them.
+    written: BTreeMap<RedisAddress, Option<ServerRun>>,
     /// The servers whose last pipeline has timed out.
     stalled: BTreeSet<RedisAddress>,
     routes: Option<RedisRoutes>,
     connections: HashMap<RedisAddress, RedisConnection>,
     pub fence: RedisFence,
-    warnings: &'a Warnings,
+    probes: RestartProbes,
+    witnesses: Witnesses,
+    /// A server that has lost its witness, and the witness. It gets no command.
+    pub lost_witness: Option<(RedisAddress, RedisEntry)>,
 }
 
 impl<'a> RedisClient<'a> {
@@ -90,7 +99,9 @@ impl<'a> RedisClient<'a> {
             routes: None,
             connections: HashMap::new(),
             fence: RedisFence::new(context),
-            warnings: &context.warnings,
+            probes: RestartProbes::default(),
+            witnesses: Witnesses::default(),
+            lost_witness: None,
         }
     }
 
@@ -120,11 +131,8 @@ impl<'a> RedisClient<'a> {
                 outcomes[index] = ItemOutcome::BadRow(format!("its {} is NULL", role.name()));
                 continue;
             }
-            let owner = routes.slots.get(&Slot::for_key(write.key()));
-            by_server
-                .entry(owner.map_or(&routes.other, Arc::as_ref))
-                .or_default()
-                .push(index);
+            let owner = routes.owner(write.key());
+            by_server.entry(owner).or_default().push(index);
         }
         for (server, indexes) in by_server {
             for (target, indexes) in self.send_to(server, false, &indexes, writes, &mut outcomes).await {
@@ -184,6 +192,9 @@ impl<'a> RedisClient<'a> {
                 true => self.endpoint.timeout.max(REPETITION_TIMEOUT),
                 false => self.endpoint.timeout,
             };
+            for write in writes {
+                self.witnesses.on_send(server, write);
+            }
             match connection.send(writes, is_importing, timeout).await {
                 Ok(replies) => {
                     let has_written = replies
@@ -192,8 +203,14 @@ impl<'a> RedisClient<'a> {
                     if has_written {
                         self.written
                             .entry(server.clone())
-                            .or_insert_with(|| connection.run_id.clone());
+                            .or_insert_with(|| connection.run.clone());
                     }
+                    let applied = writes
+                        .iter()
+                        .zip(&replies)
+                        .filter(|(_, (reply, _))| !matches!(reply, Value::ServerError(_)));
+                    self.witnesses
+                        .on_written(server, applied.map(|(write, _)| *write));
                     // The server closes the connection after it has refused a large command.
                     if has_written || !is_large {
                         self.connections.insert(server.clone(), connection);
@@ -219,16 +236,19 @@ impl<'a> RedisClient<'a> {
         if let Some(connection) = self.connections.remove(server) {
             return Ok(connection);
         }
-        let connection = self.open_fenced(server).await?;
+        let mut connection = self.open_fenced(server).await?;
         if self.fence.successor.is_some() {
             return Err(std::io::Error::other("a newer attempt of the job is connected").into());
         }
-        if connection.run_id.is_none() && self.written.contains_key(server) {
-            let (host, port) = server;
-            let advice = || {
-                format!("{host}:{port}: grant INFO, so that the job writes its rows again after a restart")
-            };
-            self.warnings.report(MAYBE_RESTARTED, 1, advice);
+        if connection.run.is_none() {
+            connection.run = Some(self.probes.identify(server, self.endpoint).await?);
+        }
+        if let Some(entry) = self.witnesses.unconfirmed(server, connection.run.as_ref()) {
+            let reading = connection.read(&entry, self.endpoint.timeout).await?;
+            if self.witnesses.is_lost(server, reading, Instant::now()) {
+                self.lost_witness = Some((server.clone(), entry));
+                return Err(std::io::Error::other("the server has lost acknowledged writes").into());
+            }
         }
         Ok(connection)
     }
@@ -248,9 +268,14 @@ impl<'a> RedisClient<'a> {
     /// If a server that was written since the last barrier is now another process, a message that says so.
     pub(super) fn restarted_server(&self) -> Option<String> {
         self.written.iter().find_map(|(server, former)| {
-            let current = self.connections.get(server)?.run_id.as_ref()?;
+            let current = self.connections.get(server)?.run.as_ref()?;
             let (host, port) = server;
-            (former.as_ref()? != current).then(|| format!("the server {host}:{port} has restarted"))
+            (former.as_ref()? != current).then(|| match current {
+                ServerRun::Id(_) => format!("the server {host}:{port} has restarted"),
+                ServerRun::Probe(_) => {
+                    format!("the server {host}:{port} has closed all connections, and without INFO that counts as a restart")
+                }
+            })
         })
     }
 
@@ -276,6 +301,30 @@ impl<'a> RedisClient<'a> {
         let restarted = self.restarted_server();
         self.written.clear();
         Ok(restarted)
+    }
+
+    /// Reads the witnesses that the next checkpoint covers. A server that does not answer keeps its former one, so that the
+    /// checkpoints of an idle sink do not fail.
+    pub(super) async fn observe_witnesses(&mut self) {
+        if self.routes.is_none() && !self.witnesses.is_empty() {
+            self.routes = self.take_routes().await.ok();
+        }
+        let mut has_failed = false;
+        for (server, entry) in self.witnesses.take_due() {
+            has_failed |= self.observe(&server, entry).await.is_err();
+        }
+        if has_failed {
+            self.reset();
+        }
+    }
+
+    async fn observe(&mut self, server: &RedisAddress, entry: RedisEntry) -> RedisResult<()> {
+        let mut connection = self.take_connection(server).await?;
+        let reading = connection.read(&entry, self.endpoint.timeout).await?;
+        self.witnesses
+            .observe(server, connection.run.clone(), entry, reading);
+        self.connections.insert(server.clone(), connection);
+        Ok(())
     }
 
     async fn ping(&mut self, server: &RedisAddress) -> RedisResult<()> {
@@ -339,10 +388,10 @@ impl<'a> RedisClient<'a> {
 
     /// The known routes, or those of the first seed that answers.
     async fn take_routes(&mut self) -> Result<RedisRoutes, ItemOutcome> {
-        let mut routes = self
-            .routes
-            .take()
-            .ok_or_else(|| ItemOutcome::Retriable("no server is known".to_owned()));
+        if let Some(routes) = self.routes.take() {
+            return Ok(routes);
+        }
+        let mut routes = Err(ItemOutcome::Retriable("no server is known".to_owned()));
         for seed in &self.seeds {
             if routes.is_err() {
                 routes = self
@@ -351,7 +400,9 @@ impl<'a> RedisClient<'a> {
                     .map_err(|error| self.endpoint.opening_failure(seed, &error));
             }
         }
-        routes
+        let routes: RedisRoutes = routes?;
+        self.witnesses.follow(|key| routes.owner(key));
+        Ok(routes)
     }
 
     async fn discover(&self, seed: &RedisAddress) -> RedisResult<RedisRoutes> {
@@ -400,7 +451,7 @@ impl<'a> RedisClient<'a> {
             Some(RedisRefusal::Unauthorized) => {
                 ItemOutcome::BadTable(format!("{reason}; check 'username' and 'password'"))
             }
-            Some(RedisRefusal::WrongArity) if write.name == "EXPIRE" => {
+            Some(RedisRefusal::WrongArity) if write.name == "EXPIRE" || write.expiry.is_some() => {
                 ItemOutcome::BadTable(format!("{reason}; 'ttl.key.not.absent' needs Redis 7"))
             }
             Some(RedisRefusal::UnknownCommand) => {

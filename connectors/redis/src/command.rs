@@ -42,7 +42,7 @@ pub(super) enum RedisRetraction {
     Remove(&'static str),
     /// The same command, with the negated number.
     Negate,
-    /// The command cannot be undone.
+    /// The command cannot be undone, so only jobs of earlier releases send it retractions.
     Skip,
 }
 
@@ -77,6 +77,17 @@ const COMMANDS: &[(&str, &[ArgumentRole], RedisRetraction)] = &[
 ];
 
 impl RedisCommand {
+    /// What `TYPE` answers for the keys of a command.
+    pub(super) fn key_type(name: &str) -> &'static str {
+        match name {
+            "SADD" | "SREM" => "set",
+            "LPUSH" | "RPUSH" => "list",
+            _ if name.starts_with('H') => "hash",
+            _ if name.starts_with('Z') => "zset",
+            _ => "string",
+        }
+    }
+
     pub(super) fn new(options: &Options<'_>) -> Result<Self, ConnectorError> {
         let written = options.required("command", "the Redis command for each row, such as SET or HSET")?;
         let written = written.to_ascii_uppercase();

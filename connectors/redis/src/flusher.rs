@@ -8,11 +8,13 @@ use holdfast_base::async_sink::pipeline::{self, ItemOutcome, PipelinedTable};
 use holdfast_base::async_sink::{FlushQueue, Flusher, SinkRetries, WriteReport};
 use holdfast_common::backoff::Backoff;
 use holdfast_dataflow::connector::{Changelog, ConnectorError, SinkContext};
+use holdfast_dataflow::loss::Loss;
 use holdfast_dataflow::rejection::{RecordOrigin, Rejected};
 use std::collections::{HashSet, VecDeque};
 
 /// Enough to hide the round trip. It also bounds what a lost connection repeats.
 const PIPELINE_COMMANDS_MAX: usize = 1000;
+const LOST_WRITES: &str = "times that Redis has lost writes which a checkpoint covers";
 
 pub(super) struct RedisFlusher<'a> {
     pub table: &'a RedisTable,
@@ -41,9 +43,9 @@ impl Flusher<RedisBuffer> for RedisFlusher<'_> {
             .client
             .send(&mut self.pending.make_contiguous()[..count])
             .await;
-        self.require_current()?;
+        self.check_server()?;
         if let Some(reason) = self.client.restarted_server() {
-            return Err(self.replay(&reason));
+            return Err(self.replay(&reason).await);
         }
         settle(self.table, self.context, &mut self.pending, outcomes)
     }
@@ -58,16 +60,18 @@ impl Flusher<RedisBuffer> for RedisFlusher<'_> {
         let mut retries = 0;
         loop {
             match self.client.lost_writes().await {
-                Ok(None) => return Ok(()),
-                Ok(Some(reason)) => return Err(self.replay(&reason)),
+                Ok(None) => {
+                    self.client.observe_witnesses().await;
+                    return self.check_server();
+                }
+                Ok(Some(reason)) => return Err(self.replay(&reason).await),
                 Err(error) if retries >= policy.retries_max => {
-                    return Err(
-                        self.replay(&format!("Redis does not answer after {retries} retries: {error}"))
-                    );
+                    let reason = format!("Redis does not answer after {retries} retries: {error}");
+                    return Err(self.replay(&reason).await);
                 }
                 Err(_) => self.client.reset(),
             }
-            self.require_current()?;
+            self.check_server()?;
             tokio::time::sleep(policy.backoff.delay(retries)).await;
             retries += 1;
         }
@@ -75,19 +79,39 @@ impl Flusher<RedisBuffer> for RedisFlusher<'_> {
 }
 
 impl RedisFlusher<'_> {
-    fn require_current(&self) -> Result<(), ConnectorError> {
-        self.client.fence.successor.map_or(Ok(()), |attempt| {
+    /// Fails if a new connection has found a newer attempt, or a server without its witness.
+    fn check_server(&self) -> Result<(), ConnectorError> {
+        if let Some(attempt) = self.client.fence.successor {
             let text = format!("{}: attempt {attempt} of the job has taken over", self.table);
-            Err(ConnectorError::io(text))
-        })
+            return Err(ConnectorError::io(text));
+        }
+        let Some(((host, port), entry)) = &self.client.lost_witness else {
+            return Ok(());
+        };
+        let message = format!(
+            "{}: after a restart or a failover, the server {host}:{port} has lost writes that it had acknowledged before the \
+             last checkpoint, such as to the key '{:.200}'. Restore its data, or run the job again without state; \
+             `appendonly yes` and `appendfsync always` prevent the loss in a restart. If the job goes on, those rows are \
+             missing or outdated until they change",
+            self.table,
+            String::from_utf8_lossy(&entry.key)
+        );
+        // The next attempt has no witness, so it does not meet the loss again.
+        let loss = Loss::new(LOST_WRITES, &self.context.attempt.to_string(), message);
+        self.context.warnings.block_unless_accepted(&loss)
     }
 
-    /// Fails the attempt, so that the rows since the last checkpoint are written again.
-    fn replay(&self, reason: &str) -> ConnectorError {
-        ConnectorError::io(format!(
-            "{}: {reason}; the job restarts to write its latest rows again",
-            self.table
-        ))
+    /// Fails the attempt, so that the rows since the last checkpoint are written again. Earlier rows may be lost too, and only
+    /// this attempt has the witnesses.
+    async fn replay(&mut self, reason: &str) -> ConnectorError {
+        self.client.reset();
+        self.client.observe_witnesses().await;
+        self.check_server().err().unwrap_or_else(|| {
+            ConnectorError::io(format!(
+                "{}: {reason}; the job restarts to write its latest rows again",
+                self.table
+            ))
+        })
     }
 }
 
@@ -101,7 +125,11 @@ pub(super) fn settle(
     let mut expiries = Vec::new();
     let mut expiring_keys = HashSet::new();
     let report = pipeline::settle(table, context, pending, outcomes, |write| {
-        let expiry = write.expire();
+        let expiry = if write.has_set_expiry {
+            None
+        } else {
+            write.expire()
+        };
         expiries.extend(expiry.filter(|_| expiring_keys.insert(write.key().to_vec())));
     })?;
     while let Some(expiry) = expiries.pop() {

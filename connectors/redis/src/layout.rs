@@ -25,7 +25,7 @@ pub(super) struct RedisWrite {
     pub missing: Option<ArgumentRole>,
     /// The expiry that its key needs once it has succeeded.
     pub expiry: Option<KeyExpiry>,
-    /// A script has set that with it, when it was last sent.
+    /// Whether the last send also set the key's expiry, through the Lua script or a transaction.
     pub has_set_expiry: bool,
 }
 
@@ -46,10 +46,9 @@ impl RedisWrite {
         self.bytes() > LARGE_BYTES
     }
 
-    /// The `EXPIRE` that follows it on a server without scripts. It is sent only after this command has succeeded, so that it
-    /// never hits another application's key of another type.
+    /// The `EXPIRE` that follows it on a server without scripts. It must not hit another application's key of another type.
     pub(super) fn expire(&self) -> Option<Self> {
-        let expiry = self.expiry.filter(|_| !self.has_set_expiry)?;
+        let expiry = self.expiry?;
         let mut arguments = vec![self.key().to_vec(), expiry.seconds.to_string().into_bytes()];
         arguments.extend(expiry.is_kept.then(|| b"NX".to_vec()));
         Some(Self {

@@ -1,6 +1,7 @@
 //! The sink for Redis, with the options and column order of `jeff-zou/flink-connector-redis`, which continues Apache Bahir's.
 //!
 //! `layout` turns rows into the commands that `command` lists, `sink` queues them, and `flusher` sends them through `client`.
+//! `witness` notices a server that has lost acknowledged writes.
 
 mod client;
 mod command;
@@ -17,6 +18,7 @@ mod sink;
 #[cfg(test)]
 mod tests;
 mod transport;
+mod witness;
 
 use holdfast_base::factory::{ConnectorFactory, FactoryContext};
 use holdfast_dataflow::connector::{ConnectorError, Sink};

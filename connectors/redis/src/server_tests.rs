@@ -6,7 +6,7 @@ use arrow::datatypes::DataType;
 use holdfast_base::factory::ConnectorFactory as _;
 use holdfast_base::testing::{sink_context, test_table};
 use holdfast_common::CheckpointId;
-use holdfast_dataflow::connector::{ConnectorError, SinkContext, SinkWriter};
+use holdfast_dataflow::connector::{ConnectorError, ConnectorErrorKind, RowKind, SinkContext, SinkWriter};
 use holdfast_dataflow::rejection::{RecordOrigin, RejectionPolicy, Rejections};
 use std::io::{BufRead, BufReader, Read, Write};
 use std::net::TcpListener;
@@ -72,12 +72,17 @@ impl MockRedis {
 
     /// Writes values to the key `k`, and takes a checkpoint.
     fn write(&mut self, values: &[&str]) -> Result<(), ConnectorError> {
+        self.change(values, &[])
+    }
+
+    fn change(&mut self, values: &[&str], kinds: &[RowKind]) -> Result<(), ConnectorError> {
         let column = |texts: Vec<&str>| Arc::new(StringArray::from(texts)) as ArrayRef;
         let columns = [
             ("k", column(vec!["k"; values.len()])),
             ("v", column(values.to_vec())),
         ];
-        self.writer.write(&RecordBatch::try_from_iter(columns).unwrap())?;
+        self.writer
+            .write_changelog(&RecordBatch::try_from_iter(columns).unwrap(), kinds)?;
         self.writer.prepare(CheckpointId(1))?().map(drop)
     }
 
@@ -111,6 +116,7 @@ fn serve(socket: impl Read + Write, log: &Mutex<Vec<String>>, script: Script) ->
         let answer = script(&command, &log).unwrap_or(MockAnswer::Reply(match words[0].as_str() {
             "INFO" => "$8\r\nrun_id:a\r\n",
             "SCRIPT" => "$3\r\nsha\r\n",
+            "PTTL" => ":-1\r\n",
             _ => ":1\r\n",
         }));
         log.push(command);
@@ -209,6 +215,28 @@ fn a_command_and_its_expiry_are_one_script_where_the_server_has_scripts() {
         redis.write(&["a"]).unwrap();
         assert_eq!(redis.received(), expected);
     }
+}
+
+#[test]
+fn without_scripts_a_command_and_its_expiry_are_one_transaction_unless_the_key_has_another_type() {
+    let mut redis = MockRedis::start(&[("command", "RPUSH"), ("ttl", "9")], |command, before| {
+        Some(MockAnswer::Reply(match command.split(' ').next()? {
+            "SCRIPT" => "-NOPERM no\r\n",
+            "EXEC" => "*2\r\n:1\r\n:1\r\n",
+            "TYPE" if count(before, "TYPE") == 0 => "+none\r\n",
+            "TYPE" => "+hash\r\n",
+            "RPUSH" if command.ends_with('b') => "-WRONGTYPE no\r\n",
+            _ => return None,
+        }))
+    });
+    redis.write(&["a"]).unwrap();
+    redis.write(&["b"]).unwrap();
+    let commands = redis.commands.lock().unwrap().join(";");
+    assert!(
+        commands.contains("TYPE k;MULTI;RPUSH k a;EXPIRE k 9;EXEC;"),
+        "{commands}"
+    );
+    assert_eq!(redis.received(), ["RPUSH k a", "EXPIRE k 9", "RPUSH k b"]);
 }
 
 #[test]
@@ -333,14 +361,118 @@ fn a_writer_ends_older_attempts_and_yields_to_newer_ones() {
 }
 
 #[test]
-fn a_reconnection_to_a_written_server_without_info_gets_a_warning() {
-    let mut redis = MockRedis::start(&[("command", "SET")], |command, before| match command {
-        "INFO server" => Some(MockAnswer::Reply("-NOPERM no\r\n")),
-        _ => (command == "PING" && count(before, "PING") == 1).then_some(MockAnswer::Close),
-    });
-    redis.write(&["a"]).unwrap();
-    assert_eq!(redis.context.warnings.list(), []);
-    redis.write(&["b"]).unwrap();
-    let warnings = redis.context.warnings.list();
-    assert!(warnings[0].what.contains("without INFO"), "{warnings:?}");
+fn without_info_rows_are_written_again_only_if_the_idle_connection_has_ended_too() {
+    // The first PING is that of the idle connection, and the second that of the barrier.
+    let cases: [(Script, bool); 2] = [
+        (
+            |command, before| match command {
+                "INFO server" => Some(MockAnswer::Reply("-NOPERM no\r\n")),
+                _ => (command == "PING" && count(before, "PING") == 1).then_some(MockAnswer::Close),
+            },
+            false,
+        ),
+        (
+            |command, before| match command {
+                "INFO server" => Some(MockAnswer::Reply("-NOPERM no\r\n")),
+                _ => (command == "PING" && (1..=2).contains(&count(before, "PING")))
+                    .then_some(MockAnswer::Close),
+            },
+            true,
+        ),
+    ];
+    for (script, replays) in cases {
+        let mut redis = MockRedis::start(&[("command", "SET")], script);
+        let kind = redis.write(&["a"]).err().map(|error| error.kind);
+        assert_eq!(kind, replays.then_some(ConnectorErrorKind::Io));
+        assert_eq!(redis.context.warnings.list(), []);
+    }
+}
+
+/// A server that has `1` in the key `k` at the first barrier, and restarts at the write of `2`. Then it has `kept` there.
+fn restarting(command: &str, before: &[String], kept: &'static str) -> Option<MockAnswer> {
+    let has_restarted = before.iter().any(|command| command.ends_with(" k 2"));
+    match command.split(' ').next()? {
+        "GET" | "LLEN" if has_restarted => Some(MockAnswer::Reply(kept)),
+        "GET" => Some(MockAnswer::Reply("$1\r\n1\r\n")),
+        "INFO" if has_restarted => Some(MockAnswer::Reply("$8\r\nrun_id:b\r\n")),
+        _ => (command.ends_with(" k 2") && !has_restarted).then_some(MockAnswer::Close),
+    }
+}
+
+#[test]
+fn a_restarted_server_blocks_the_job_only_if_it_has_lost_a_write_that_a_checkpoint_covers() {
+    let cases: [(&str, Script, bool); 9] = [
+        (
+            "SET",
+            |command, before| restarting(command, before, "$-1\r\n"),
+            true,
+        ),
+        (
+            "SET",
+            |command, before| restarting(command, before, "$1\r\n0\r\n"),
+            true,
+        ),
+        (
+            "SET",
+            |command, before| restarting(command, before, "$1\r\n1\r\n"),
+            false,
+        ),
+        (
+            "SET",
+            |command, before| restarting(command, before, "$1\r\n2\r\n"),
+            false,
+        ),
+        (
+            "SET",
+            |command, before| restarting(command, before, "-NOPERM no\r\n"),
+            false,
+        ),
+        // The key has expired.
+        (
+            "SET",
+            |command, before| match command {
+                "PTTL k" => Some(MockAnswer::Reply(":0\r\n")),
+                _ => restarting(command, before, "$-1\r\n"),
+            },
+            false,
+        ),
+        // Another application has deleted the key, and only a connection has ended.
+        (
+            "SET",
+            |command, before| restarting(command, before, "$-1\r\n").filter(|_| command != "INFO server"),
+            false,
+        ),
+        (
+            "RPUSH",
+            |command, before| restarting(command, before, ":0\r\n"),
+            true,
+        ),
+        // A consumer has emptied the list.
+        (
+            "RPUSH",
+            |command, before| match command {
+                "LLEN k" => Some(MockAnswer::Reply(":0\r\n")),
+                _ => restarting(command, before, ":0\r\n"),
+            },
+            false,
+        ),
+    ];
+    for (case, (command, script, blocks)) in cases.into_iter().enumerate() {
+        let mut redis = MockRedis::start(&[("command", command)], script);
+        redis.write(&["1"]).unwrap();
+        let kind = redis.write(&["2"]).err().map(|error| error.kind);
+        assert_eq!(kind, blocks.then_some(ConnectorErrorKind::Loss), "case {case}");
+        // A server that has lost its witness gets no further command.
+        assert_eq!(redis.received().len(), if blocks { 2 } else { 3 }, "case {case}");
+    }
+}
+
+#[test]
+fn a_retraction_that_its_command_cannot_undo_blocks_the_job() {
+    let mut redis = MockRedis::start(&[("command", "RPUSH")], |_, _| None);
+    let error = redis
+        .change(&["a", "b"], &[RowKind::UpdateBefore, RowKind::UpdateAfter])
+        .unwrap_err();
+    assert_eq!(error.kind, ConnectorErrorKind::Loss, "{error}");
+    assert_eq!(redis.received(), [""; 0]);
 }

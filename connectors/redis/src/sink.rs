@@ -1,19 +1,24 @@
 //! The table as an asynchronous sink: rows become commands, which are flushed at once.
 
 use super::client::RedisClient;
+use super::command::RedisRetraction;
 use super::flusher::RedisFlusher;
 use super::layout::RedisWrite;
 use super::options::RedisTable;
 use arrow::record_batch::RecordBatch;
 use holdfast_base::async_sink::{AsyncTable, BufferFill, FlushPolicy, FlushQueue};
 use holdfast_dataflow::connector::{Changelog, ConnectorError, RowKind, SinkContext};
+use holdfast_dataflow::loss::Loss;
 use std::collections::VecDeque;
 
 /// Two, so that the next pipeline is ready when the server answers.
 const FLUSHES_MAX: usize = 2;
 /// For those flushes and the buffer together.
 const PENDING_BYTES_MAX: usize = 1 << 20;
-const NOT_RETRACTED: &str = "retractions that were skipped because their Redis command cannot be undone";
+const NOT_RETRACTED: &str =
+    "batches with retractions that were skipped because their Redis command cannot be undone";
+const NEEDS_UPSERTS: &str =
+    "its Redis command cannot be undone, so write an updating result with SET, HSET, SADD or ZADD";
 const EXTRA_COLUMNS: &str = "rows with more columns than their Redis command writes";
 
 #[derive(Default)]
@@ -32,6 +37,10 @@ impl AsyncTable for RedisTable {
 
     fn own_key(&self) -> Option<Vec<usize>> {
         Some(self.layout.key())
+    }
+
+    fn skipped_retractions(&self) -> Option<&'static str> {
+        (self.layout.command.retraction == RedisRetraction::Skip).then_some(NEEDS_UPSERTS)
     }
 
     fn flush_policy(&self) -> FlushPolicy {
@@ -64,24 +73,20 @@ impl AsyncTable for RedisTable {
         ordinal: u64,
         context: &SinkContext,
     ) -> Result<(), ConnectorError> {
-        let warn = |warning, rows: usize, advice: &str| {
-            let example = || format!("{self}: {advice}");
-            context.warnings.report(warning, rows as u64, example);
-        };
         let writes = self.layout.writes(rows, kinds, ordinal)?;
         if writes.len() < rows.num_rows() {
-            warn(
-                NOT_RETRACTED,
-                rows.num_rows() - writes.len(),
-                "write an updating result with SET, HSET, SADD or ZADD",
+            let message = format!(
+                "{self}: a row was updated or deleted, but {NEEDS_UPSERTS}. If the job goes on, it skips this and all later \
+                 retractions"
             );
+            let loss = Loss::new(NOT_RETRACTED, &self.to_string(), message);
+            context.warnings.block_unless_accepted(&loss)?;
         }
         if self.layout.columns < rows.num_columns() {
-            warn(
-                EXTRA_COLUMNS,
-                rows.num_rows(),
-                "remove the last columns, or set 'value.data.structure' = 'row'",
-            );
+            let advice = || format!("{self}: remove the last columns, or set 'value.data.structure' = 'row'");
+            context
+                .warnings
+                .report(EXTRA_COLUMNS, rows.num_rows() as u64, advice);
         }
         buffer.bytes += writes.iter().map(RedisWrite::bytes).sum::<usize>();
         buffer.writes.extend(writes);
