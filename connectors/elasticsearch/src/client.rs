@@ -3,6 +3,7 @@
 use super::login::SearchLogin;
 use bytes::Bytes;
 use holdfast_aws::{AwsError, AwsIdentity};
+use holdfast_dataflow::connector::ConnectorError;
 use holdfast_dataflow::options::Options;
 use holdfast_dataflow::table_reload::TableReload;
 use holdfast_runtime::external_http::{HttpSetupError, client_builder, failure_reason};
@@ -88,6 +89,9 @@ pub(super) enum BulkError {
     /// Repeating it does not help until the table or the server is changed.
     #[error("{0}")]
     Refused(String),
+    /// The response shows a [`holdfast_dataflow::loss::Loss`].
+    #[error(transparent)]
+    Loss(ConnectorError),
 }
 
 /// Why there is no client.

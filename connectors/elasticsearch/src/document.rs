@@ -43,6 +43,8 @@ pub(super) struct BulkStep {
     pub operation: BulkOperation,
     /// The index that has the document, in place of the action's alias.
     pub index: Option<String>,
+    /// The routing that the alias has in that index.
+    pub routing: Option<String>,
 }
 
 /// The bulk action for [`BulkOperation::Add`].
@@ -65,6 +67,8 @@ pub(super) struct BulkAction {
     pub target: Arc<str>,
     /// The row as JSON.
     pub document: Vec<u8>,
+    /// Whether the row is an update or a delete, so that an earlier row has written its document.
+    pub expects_document: bool,
     /// Why the action must not be sent.
     pub defect: Option<&'static str>,
 }
@@ -189,6 +193,7 @@ impl DocumentLayout {
                     _ if self.has_key() => BulkOperation::Upsert,
                     _ => BulkOperation::Add,
                 },
+                expects_document: kinds.get(row).is_some_and(|kind| *kind != RowKind::Insert),
                 defect: defect(&index, id.as_deref()),
                 target: self.target(&index, id.as_deref()).into(),
                 index,
@@ -247,7 +252,11 @@ impl DocumentLayout {
         let retries = retries
             .map(|count| format!(r#","retry_on_conflict":{count}"#))
             .unwrap_or_default();
-        for text in ["{\"", name, "\":{", target, &retries, "}}\n"] {
+        let routing = step.routing.as_deref().map(Value::from);
+        let routing = routing
+            .map(|routing| format!(r#","routing":{routing}"#))
+            .unwrap_or_default();
+        for text in ["{\"", name, "\":{", target, &routing, &retries, "}}\n"] {
             body.extend_from_slice(text.as_bytes());
         }
         source.iter().for_each(|bytes| body.extend_from_slice(bytes));

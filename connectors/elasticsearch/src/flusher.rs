@@ -43,7 +43,7 @@ impl Flusher<BulkBuffer> for BulkFlusher<'_> {
         rows_max: usize,
         _: &mut FlushQueue<BulkBuffer>,
     ) -> Result<WriteReport, ConnectorError> {
-        match self.send(self.request_length().min(rows_max)).await {
+        match self.send(self.request_length().min(rows_max)).await? {
             Some(outcomes) => pipeline::settle(self.table, self.context, &mut self.pending, outcomes, |_| {}),
             None => Ok(WriteObstacle::Handled.into()),
         }
@@ -70,17 +70,18 @@ impl BulkFlusher<'_> {
     }
 
     /// The outcome of each of the first `count` actions, or `None` if they must be sent again in another form.
-    async fn send(&mut self, count: usize) -> Option<Vec<ItemOutcome>> {
+    async fn send(&mut self, count: usize) -> Result<Option<Vec<ItemOutcome>>, ConnectorError> {
         let first = &self.pending[0];
         if let Some(defect) = first.defect {
-            return Some(vec![match first.operation {
+            return Ok(Some(vec![match first.operation {
                 // No such document was ever written.
                 BulkOperation::Delete => ItemOutcome::Written,
                 _ => ItemOutcome::BadRow(defect.to_owned()),
-            }]);
+            }]));
         }
         let of_all = match self.request(count).await {
-            Ok(outcomes) => return outcomes,
+            Ok(outcomes) => return Ok(outcomes),
+            Err(BulkError::Loss(error)) => return Err(error),
             Err(BulkError::TooLarge) if count > 1 => {
                 self.request_bytes = self
                     .pending
@@ -89,11 +90,11 @@ impl BulkFlusher<'_> {
                     .map(BulkAction::bytes)
                     .sum::<usize>()
                     / 2;
-                return None;
+                return Ok(None);
             }
             Err(BulkError::Unparsable(_)) if count > 1 => {
                 self.request_actions = count / 2;
-                return None;
+                return Ok(None);
             }
             Err(error @ (BulkError::TooLarge | BulkError::Unparsable(_))) => {
                 self.request_actions = self.table.flush.rows_max;
@@ -104,11 +105,11 @@ impl BulkFlusher<'_> {
                 if self.add_action == AddAction::Create && !self.table.layout.has_key() =>
             {
                 self.add_action = AddAction::Index;
-                return None;
+                return Ok(None);
             }
             Err(BulkError::Invalid(reason) | BulkError::Refused(reason)) => ItemOutcome::BadTable(reason),
         };
-        Some(vec![of_all; count])
+        Ok(Some(vec![of_all; count]))
     }
 
     /// As [`Self::send`], for actions without a defect.
@@ -155,6 +156,9 @@ impl BulkFlusher<'_> {
                 let is_stray = index
                     .as_ref()
                     .is_some_and(|index| self.rollovers.is_stray(action, index));
+                let routing = index
+                    .as_ref()
+                    .and_then(|index| self.rollovers.routing(action, index));
                 let operation = if is_stray {
                     BulkOperation::Delete
                 } else {
@@ -165,12 +169,14 @@ impl BulkFlusher<'_> {
                         action: position,
                         operation: BulkOperation::Prune,
                         index: index.clone(),
+                        routing: routing.clone(),
                     });
                 }
                 steps.push(BulkStep {
                     action: position,
                     operation,
                     index,
+                    routing,
                 });
             }
         }

@@ -7,12 +7,11 @@ use super::client::{BulkClient, BulkError, BulkItem};
 use super::document::{BulkAction, BulkOperation, BulkStep};
 use super::options::ElasticsearchTable;
 use holdfast_dataflow::connector::SinkContext;
+use holdfast_dataflow::loss::Loss;
 use serde_json::{Value, json};
 use std::collections::{BTreeMap, BTreeSet, HashMap, HashSet};
 use std::sync::Arc;
 
-/// Each costs one lookup for each row.
-const OLDER_INDEXES_MAX: usize = 16;
 const LOOKUPS_PER_REQUEST_MAX: usize = 10_000;
 /// Lifecycle policies shrink and delete older indexes, and no response shows that.
 const LISTING_VALID_MS: u64 = 10_000;
@@ -22,8 +21,8 @@ const UNREADABLE: [&str; 3] = [
     "security_exception",
     "cluster_block_exception",
 ];
-const NOT_SEARCHED: &str =
-    "lookups that left out older indexes of an alias, where outdated documents may remain after a rollover";
+const NOT_SEARCHED: &str = "lookups that left out older indexes of an alias";
+const MISSED: &str = "changes that missed their document in an older index of an alias";
 const READ_ONLY: &str =
     "changes that a read-only index of an alias refused, so that it keeps an outdated document";
 
@@ -34,6 +33,10 @@ struct KnownAlias {
     answered: String,
     write_index: Option<String>,
     older: Vec<String>,
+    /// The `index_routing` of the alias, by index.
+    routings: HashMap<String, String>,
+    /// Why some indexes that it has written to before cannot be searched.
+    unsearched: Option<String>,
     listed_ms: u64,
 }
 
@@ -55,6 +58,20 @@ fn is_numbered(index: &str) -> bool {
     index
         .rsplit_once('-')
         .is_some_and(|(_, number)| number.len() == 6 && number.bytes().all(|byte| byte.is_ascii_digit()))
+}
+
+/// Whether a rollover has created this index. A date such as `-202401` is no rollover's number.
+fn has_predecessor(index: &str) -> bool {
+    let number = index.rsplit('-').next().unwrap_or_default();
+    is_numbered(index) && number.starts_with('0') && number > "000001"
+}
+
+/// What the lookups of a request have found.
+struct Lookups {
+    /// See [`Rollovers::locate`].
+    holders: Vec<Vec<String>>,
+    /// Whether a listed index is gone.
+    is_outdated: bool,
 }
 
 impl<'a> Rollovers<'a> {
@@ -94,6 +111,11 @@ impl<'a> Rollovers<'a> {
             || (self.unanswered.contains(&action.target) && write_index == Some(index))
     }
 
+    /// The routing with which the action's alias writes to this index.
+    pub(super) fn routing(&self, action: &BulkAction, index: &str) -> Option<String> {
+        self.aliases.get(&action.index)?.routings.get(index).cloned()
+    }
+
     /// For each action, all indexes that have its document; none unless an older index of an alias has it.
     pub(super) async fn locate(
         &mut self,
@@ -111,9 +133,9 @@ impl<'a> Rollovers<'a> {
                 self.list(client, name).await?;
             }
         }
-        let (holders, is_outdated) = self.look_up(client, actions).await?;
-        if !is_outdated {
-            return Ok(holders);
+        let found = self.look_up(client, actions).await?;
+        if !found.is_outdated {
+            return Ok(found.holders);
         }
         // A shrunk index may have taken the place of the missing one.
         for name in names {
@@ -121,15 +143,15 @@ impl<'a> Rollovers<'a> {
                 self.list(client, name).await?;
             }
         }
-        Ok(self.look_up(client, actions).await?.0)
+        Ok(self.look_up(client, actions).await?.holders)
     }
 
-    /// As [`Self::locate`], with the indexes that were listed last. Also tells whether one of them is gone.
+    /// As [`Self::locate`], with the indexes that were listed last.
     async fn look_up(
-        &self,
+        &mut self,
         client: &mut BulkClient<'_>,
         actions: &[BulkAction],
-    ) -> Result<(Vec<Vec<String>>, bool), BulkError> {
+    ) -> Result<Lookups, BulkError> {
         let mut holders: Vec<Vec<String>> = vec![Vec::new(); actions.len()];
         let mut is_outdated = false;
         // The write index is the last of each action.
@@ -145,40 +167,57 @@ impl<'a> Rollovers<'a> {
             }
         }
         lookups.retain(|&(_, index, _)| !self.read_only.contains(index));
+        // By the name of the alias.
+        let mut refusals: BTreeMap<&str, String> = BTreeMap::new();
         for chunk in lookups.chunks(LOOKUPS_PER_REQUEST_MAX) {
-            let asked = chunk.iter().map(|(position, index, _)| {
-                json!({"_index": index, "_id": actions[*position].id, "_source": false})
+            let asked = chunk.iter().map(|&(position, index, _)| {
+                let mut lookup = json!({"_index": index, "_id": actions[position].id, "_source": false});
+                if let Some(routing) = self.routing(&actions[position], index) {
+                    lookup["routing"] = routing.into();
+                }
+                lookup
             });
             let body = json!({"docs": asked.collect::<Vec<_>>()});
-            let response = self.read(client, &["_mget"], Some(&body)).await?;
+            let response = match read(client, &["_mget"], Some(&body)).await? {
+                Ok(response) => response,
+                Err(refusal) => {
+                    for &(position, ..) in chunk {
+                        refusals
+                            .entry(&actions[position].index)
+                            .or_insert_with(|| refusal.clone());
+                    }
+                    continue;
+                }
+            };
             let documents = response["docs"].as_array().into_iter().flatten();
             for (&(position, index, is_older), document) in chunk.iter().zip(documents) {
-                is_outdated |= document["error"]["type"] == "index_not_found_exception";
-                if self.is_found(index, document)? && (is_older || !holders[position].is_empty()) {
+                let failure = |kind: &str| format!("cannot read the index '{index}': {kind}");
+                match document["error"]["type"].as_str() {
+                    None => {}
+                    Some("index_not_found_exception") => is_outdated = true,
+                    Some(kind) if UNREADABLE.contains(&kind) => {
+                        refusals
+                            .entry(&actions[position].index)
+                            .or_insert_with(|| failure(kind));
+                    }
+                    Some(kind) => return Err(BulkError::Unavailable(failure(kind))),
+                }
+                if document["found"] == true && (is_older || !holders[position].is_empty()) {
                     holders[position].push(index.clone());
                 }
             }
         }
-        Ok((holders, is_outdated))
-    }
-
-    fn is_found(&self, index: &str, document: &Value) -> Result<bool, BulkError> {
-        match document["error"]["type"].as_str() {
-            None | Some("index_not_found_exception") => {}
-            Some(kind) if UNREADABLE.contains(&kind) => {
-                self.warn(&format!("cannot read the index '{index}': {kind}"))
-            }
-            Some(kind) => {
-                return Err(BulkError::Unavailable(format!(
-                    "cannot read the index '{index}': {kind}"
-                )));
+        for (name, refusal) in refusals {
+            self.warn(&refusal);
+            if let Some(alias) = self.aliases.get_mut(name) {
+                alias.unsearched = Some(refusal);
             }
         }
-        Ok(document["found"] == true)
+        Ok(Lookups { holders, is_outdated })
     }
 
     /// Learns from a response. Returns whether its request must be repeated, because an alias has rolled over before it, or
-    /// because a document's index is read-only. That change then goes to the write index, so that it stops no other row.
+    /// because a user has accepted that a document's index is read-only. That change then goes to the write index.
     pub(super) async fn observe(
         &mut self,
         client: &mut BulkClient<'_>,
@@ -194,7 +233,7 @@ impl<'a> Rollovers<'a> {
                 && step.operation != BulkOperation::Prune
                 && item.is_index_retired()
             {
-                self.skip_read_only(index, action);
+                self.skip_read_only(index, action)?;
                 must_repeat = true;
             }
             let (None, Some(index), Some(result)) = (&step.index, &item.index, &item.result) else {
@@ -215,24 +254,76 @@ impl<'a> Rollovers<'a> {
             index.clone_into(&mut alias.answered);
             must_repeat |= alias.write_index != before && !alias.older.is_empty();
         }
+        if !must_repeat {
+            self.check_misses(actions, steps, items)?;
+        }
         Ok(must_repeat)
     }
 
-    fn skip_read_only(&mut self, index: &str, action: &BulkAction) {
-        self.read_only.insert(index.to_owned());
-        self.context.warnings.report(READ_ONLY, 1, || {
-            format!(
-                "{}: updates go to the write index instead; remove the write block of '{index}', also from its lifecycle \
-                 policy, and delete its document '{}'",
-                self.table,
-                action.id.as_deref().unwrap_or_default()
-            )
-        });
+    /// Blocks at an update or a delete whose document is in no index that can be searched, if a rollover has left other ones.
+    fn check_misses(
+        &self,
+        actions: &[BulkAction],
+        steps: &[BulkStep],
+        items: &[BulkItem],
+    ) -> Result<(), BulkError> {
+        for (step, item) in steps.iter().zip(items) {
+            let action = &actions[step.action];
+            let is_miss =
+                step.index.is_none() && matches!(item.result.as_deref(), Some("created" | "not_found"));
+            if is_miss
+                && action.expects_document
+                && let Some(alias) = self.aliases.get(&action.index)
+                && let Some(reason) = &alias.unsearched
+                && has_predecessor(&alias.answered)
+            {
+                let message = format!(
+                    "{}: the document '{}' was updated or deleted after a rollover, and the sink cannot look for it in the \
+                     older indexes: {reason}. Let it read and write all indexes of the alias '{}', and delete the outdated \
+                     document. Otherwise this and later changes leave their outdated documents there",
+                    self.table,
+                    action.id.as_deref().unwrap_or_default(),
+                    action.index
+                );
+                self.block_unless_accepted(MISSED, &action.index, message)?;
+            }
+        }
+        Ok(())
     }
 
-    /// Asks for the indexes of an alias.
+    fn skip_read_only(&mut self, index: &str, action: &BulkAction) -> Result<(), BulkError> {
+        let message = format!(
+            "{}: the document '{}' was updated or deleted, but its index '{index}' is read-only; remove the write block of \
+             '{index}', also from its lifecycle policy. Otherwise that index keeps its outdated documents, and updates go to \
+             the write index of the alias '{}'",
+            self.table,
+            action.id.as_deref().unwrap_or_default(),
+            action.index
+        );
+        self.block_unless_accepted(READ_ONLY, index, message)?;
+        self.read_only.insert(index.to_owned());
+        Ok(())
+    }
+
+    fn block_unless_accepted(
+        &self,
+        kind: &'static str,
+        index: &str,
+        message: String,
+    ) -> Result<(), BulkError> {
+        let loss = Loss::new(kind, index, message);
+        self.context
+            .warnings
+            .block_unless_accepted(&loss)
+            .map_err(BulkError::Loss)
+    }
+
+    /// Asks for the indexes of an alias. Its filter does not count, because the server ignores it for writes too.
     async fn list(&mut self, client: &mut BulkClient<'_>, name: &str) -> Result<&mut KnownAlias, BulkError> {
-        let response = self.read(client, &["_alias", name], None).await?;
+        let (response, mut unsearched) = match read(client, &["_alias", name], None).await? {
+            Ok(response) => (response, None),
+            Err(refusal) => (Value::Null, Some(refusal)),
+        };
         let members = response.as_object().into_iter().flatten();
         let members: Vec<(&String, &Value)> = members
             .filter_map(|(index, entry)| Some((index, entry["aliases"].get(name)?)))
@@ -242,10 +333,9 @@ impl<'a> Rollovers<'a> {
         // An index outside the alias may be an archive, so it is left alone. The number shows a rollover after a restart too.
         if let [(index, _)] = members[..]
             && write_index.is_none()
-            && is_numbered(index)
-            && !index.ends_with("-000001")
+            && has_predecessor(index)
         {
-            self.warn(&format!(
+            unsearched = Some(format!(
                 "the alias '{name}' lacks is_write_index, so a rollover removes the old index from it; set is_write_index for \
                  '{index}', and add the older indexes to the alias"
             ));
@@ -256,52 +346,43 @@ impl<'a> Rollovers<'a> {
             .map(|&(index, _)| index.clone())
             .filter(is_older)
             .collect();
-        // The newest first. A shrunk index has a prefix, and keeps its number at the end.
-        older.sort_by(|a, b| (b.rsplit('-').next(), b).cmp(&(a.rsplit('-').next(), a)));
-        // A document with the same id may then not belong to the alias, or be in another shard.
-        let is_partial = |alias: &Value| alias.get("filter").or(alias.get("index_routing")).is_some();
-        if !older.is_empty() && members.iter().any(|&(_, alias)| is_partial(alias)) {
-            self.warn(&format!("the alias '{name}' has a filter or a routing"));
-            older.clear();
-        }
         if !older.is_empty() && !write_index.as_deref().is_some_and(is_numbered) {
-            self.warn(&format!(
+            unsearched = Some(format!(
                 "the write index of the alias '{name}' has no rollover's number, such as -000002"
             ));
             older.clear();
         }
-        if older.len() > OLDER_INDEXES_MAX {
-            self.warn(&format!(
-                "the alias '{name}' has more than {OLDER_INDEXES_MAX} older indexes"
-            ));
-            older.truncate(OLDER_INDEXES_MAX);
+        if let Some(reason) = &unsearched {
+            self.warn(reason);
         }
+        let routings = members
+            .iter()
+            .filter_map(|&(index, alias)| Some((index.clone(), alias["index_routing"].as_str()?.to_owned())));
         let listed_ms = self.context.clock.now_ms();
         let alias = self.aliases.entry(name.to_owned()).or_default();
         alias.write_index = write_index;
         alias.older = older;
+        alias.routings = routings.collect();
+        alias.unsearched = unsearched;
         alias.listed_ms = listed_ms;
         Ok(alias)
-    }
-
-    /// A user who may only write gets a warning, and an empty response.
-    async fn read(
-        &self,
-        client: &mut BulkClient<'_>,
-        path: &[&str],
-        body: Option<&Value>,
-    ) -> Result<Value, BulkError> {
-        match client.read(path, body).await {
-            Err(error) if !matches!(error, BulkError::Unavailable(_)) => {
-                self.warn(&format!("/{}: {error}", path.join("/")));
-                Ok(Value::Null)
-            }
-            other => other,
-        }
     }
 
     fn warn(&self, reason: &str) {
         let example = || format!("{}: {reason}", self.table);
         self.context.warnings.report(NOT_SEARCHED, 1, example);
+    }
+}
+
+/// The response, or why the server refuses the request, as it does for a user who may only write.
+async fn read(
+    client: &mut BulkClient<'_>,
+    path: &[&str],
+    body: Option<&Value>,
+) -> Result<Result<Value, String>, BulkError> {
+    match client.read(path, body).await {
+        Ok(response) => Ok(Ok(response)),
+        Err(error @ BulkError::Unavailable(_)) => Err(error),
+        Err(refusal) => Ok(Err(format!("/{}: {refusal}", path.join("/")))),
     }
 }

@@ -8,11 +8,13 @@ use super::rollover::Rollovers;
 use arrow::record_batch::RecordBatch;
 use holdfast_base::async_sink::{AsyncTable, BufferFill, FlushPolicy, FlushQueue};
 use holdfast_dataflow::connector::{Changelog, ConnectorError, RowKind, SinkContext};
+use holdfast_dataflow::loss::Loss;
 use std::collections::{HashMap, VecDeque};
 use std::sync::Arc;
 
-const NOT_RETRACTED: &str =
-    "updated or deleted rows whose old documents remain, because the table has no PRIMARY KEY";
+const NOT_RETRACTED: &str = "batches with updated or deleted rows whose old documents remain";
+const NEEDS_KEY: &str =
+    "give the table a PRIMARY KEY (...) NOT ENFORCED, so that a change finds its document";
 
 /// More retractions than this wait only if a filter drops their new rows.
 const HELD_RETRACTIONS_MAX: usize = 10_000;
@@ -37,9 +39,10 @@ pub(super) struct BulkBuffer {
 }
 
 impl BulkBuffer {
-    fn push(&mut self, action: BulkAction, supersedes: bool) {
+    fn push(&mut self, mut action: BulkAction, supersedes: bool) {
         self.bytes += action.bytes();
         if supersedes && let Some(last) = self.last_actions.get(&action.target) {
+            action.expects_document = self.actions[*last].expects_document;
             self.bytes -= std::mem::replace(&mut self.actions[*last], action).bytes();
             return;
         }
@@ -61,6 +64,10 @@ impl AsyncTable for ElasticsearchTable {
 
     fn own_key(&self) -> Option<Vec<usize>> {
         None
+    }
+
+    fn skipped_retractions(&self) -> Option<&'static str> {
+        (self.layout.changelog() == Changelog::Retract && !self.layout.has_key()).then_some(NEEDS_KEY)
     }
 
     fn flush_policy(&self) -> FlushPolicy {
@@ -114,10 +121,13 @@ impl AsyncTable for ElasticsearchTable {
         if !layout.has_key() {
             actions.retain(|action| action.operation != BulkOperation::Delete);
         }
-        let skipped = rows.num_rows() - actions.len();
-        if skipped > 0 {
-            let advice = || format!("{self}: declare a PRIMARY KEY to keep one document for each key");
-            context.warnings.report(NOT_RETRACTED, skipped as u64, advice);
+        if actions.len() < rows.num_rows() {
+            let message = format!(
+                "{self}: a row was updated or deleted, and its old document cannot be removed: {NEEDS_KEY}. If the job goes \
+                 on, the old documents of this and all later changes remain"
+            );
+            let loss = Loss::new(NOT_RETRACTED, &self.to_string(), message);
+            context.warnings.block_unless_accepted(&loss)?;
         }
         for action in actions {
             if let Some(held) = action.id.as_ref().and_then(|id| buffer.held.remove(id))

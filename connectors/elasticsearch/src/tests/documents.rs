@@ -37,6 +37,7 @@ fn body(values: Vec<ArrayRef>, key: usize, options: &[(&str, &str)], connector: 
         action: 0,
         operation: actions[0].operation,
         index: None,
+        routing: None,
     };
     layout.write(&mut body, &actions[0], &step, AddAction::Create);
     String::from_utf8(body).unwrap()

@@ -8,10 +8,12 @@ use arrow::record_batch::RecordBatch;
 use holdfast_base::factory::ConnectorFactory as _;
 use holdfast_base::testing::clock;
 use holdfast_common::CheckpointId;
+use holdfast_common::loss::LossId;
 use holdfast_dataflow::connector::{
     ConnectorError, ConnectorErrorKind, Readiness, RowKind, SinkContext, SinkWriter,
 };
 use holdfast_dataflow::rejection::{RecordOrigin, RejectionPolicy, Rejections};
+use holdfast_dataflow::warnings::Warnings;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -31,6 +33,23 @@ pub(super) struct TestWriter {
 
 impl TestWriter {
     pub(super) fn new(hosts: &str, key: usize, options: &[(&str, &str)], policy: RejectionPolicy) -> Self {
+        Self::with_warnings(hosts, key, options, policy, Warnings::default())
+    }
+
+    /// The attempt after a user has accepted the loss that this error names.
+    pub(super) fn accepting(server: &MockSearchServer, key: usize, error: &ConnectorError) -> Self {
+        assert_eq!(error.kind, ConnectorErrorKind::Loss, "{error}");
+        let warnings = Warnings::accepting([LossId::named_in(&error.message).unwrap()].into());
+        Self::with_warnings(&server.url(), key, &[], RejectionPolicy::default(), warnings)
+    }
+
+    fn with_warnings(
+        hosts: &str,
+        key: usize,
+        options: &[(&str, &str)],
+        policy: RejectionPolicy,
+        warnings: Warnings,
+    ) -> Self {
         let options = [
             &[("hosts", hosts), ("sink.bulk-flush.backoff.delay", "1ms")],
             options,
@@ -39,6 +58,7 @@ impl TestWriter {
         let spec = table(&options, &[("k", DataType::Utf8), ("v", DataType::Utf8)], key);
         let context = SinkContext {
             clock: clock(),
+            warnings: Arc::new(warnings),
             rejections: Arc::new(Rejections::new(policy)),
             ..holdfast_base::testing::sink_context()
         };
@@ -54,12 +74,18 @@ impl TestWriter {
         Self::new(&server.url(), 1, options, RejectionPolicy::default())
     }
 
-    /// Takes changes like `+1=a -2=b`. `<1=a` is the first half of an update.
     pub(super) fn write(&mut self, changes: &str) -> &mut Self {
+        self.try_write(changes).unwrap();
+        self
+    }
+
+    /// Takes changes like `+1=a -2=b`. `<1=a >1=b` are the halves of an update.
+    fn try_write(&mut self, changes: &str) -> Result<(), ConnectorError> {
         let changes: Vec<&str> = changes.split(' ').collect();
         let kind = |change: &&str| match &change[..1] {
             "+" => RowKind::Insert,
             "<" => RowKind::UpdateBefore,
+            ">" => RowKind::UpdateAfter,
             _ => RowKind::Delete,
         };
         let kinds: Vec<RowKind> = changes.iter().map(kind).collect();
@@ -72,8 +98,7 @@ impl TestWriter {
             )
         };
         let rows = RecordBatch::try_from_iter([("k", column(0)), ("v", column(1))]).unwrap();
-        self.writer.write_changelog(&rows, &kinds).unwrap();
-        self
+        self.writer.write_changelog(&rows, &kinds)
     }
 
     pub(super) fn checkpoint(&mut self) -> Result<(), ConnectorError> {
@@ -102,10 +127,13 @@ fn a_flush_has_the_last_change_of_each_document() {
 }
 
 #[test]
-fn without_a_key_every_row_is_a_document_and_retractions_are_counted() {
+fn without_a_key_every_row_is_a_document_and_a_retraction_blocks_until_it_is_accepted() {
     let server = MockSearchServer::start([MockReply::Items(vec![OK, BUSY, OK])], None);
     let mut sink = TestWriter::new(&server.url(), 0, &[], RejectionPolicy::default());
-    sink.write("+1=a -1=a +1=b -1=b +1=c");
+    let error = sink.try_write("+1=a -1=a").unwrap_err();
+    assert!(error.message.contains("PRIMARY KEY"), "{error}");
+    let mut sink = TestWriter::accepting(&server, 0, &error);
+    sink.write("+1=a -1=a +1=b").write("-1=b +1=c");
     assert_eq!(sink.warnings(), [2]);
     sink.checkpoint().unwrap();
     assert_eq!(

@@ -8,7 +8,7 @@ use arrow::record_batch::RecordBatch;
 use holdfast_base::factory::ConnectorFactory as _;
 use holdfast_base::testing::sink_context;
 use holdfast_common::CheckpointId;
-use holdfast_dataflow::connector::Readiness;
+use holdfast_dataflow::connector::{ConnectorErrorKind, Readiness};
 use holdfast_dataflow::rejection::RecordOrigin;
 use serde_json::{Value, json};
 use std::sync::Arc;
@@ -234,26 +234,44 @@ fn a_second_document_from_a_request_without_an_answer_is_deleted() {
 }
 
 #[test]
-fn a_change_that_a_read_only_older_index_refuses_goes_to_the_write_index_with_a_warning() {
+fn a_change_that_a_read_only_older_index_refuses_blocks_until_it_is_accepted() {
     let blocked = failed(
         403,
         "cluster_block_exception",
         "blocked by: [FORBIDDEN/8/index write (api)];",
     );
-    let replies = [
-        items(&[
-            answered("i-000002", 201, "created"),
-            answered("i-000002", 404, "not_found"),
-        ]),
-        rolled_over("i-000001"),
-        lookups(&[true, true, true, false]),
-        items(&[blocked.clone(), answered("i-000002", 200, "deleted"), blocked]),
+    let refused = || {
+        [
+            items(&[
+                answered("i-000002", 201, "created"),
+                answered("i-000002", 404, "not_found"),
+            ]),
+            rolled_over("i-000001"),
+            lookups(&[true, true, true, false]),
+            items(&[
+                blocked.clone(),
+                answered("i-000002", 200, "deleted"),
+                blocked.clone(),
+            ]),
+        ]
+    };
+    let server = MockSearchServer::start(refused(), None);
+    let error = TestWriter::keyed(&server, &[])
+        .write("+1=b -2=a")
+        .checkpoint()
+        .unwrap_err();
+    // The last request has deleted the second document.
+    assert_eq!(
+        server.summary()[3..],
+        ["update i-000001/1=b, delete i-000002/1=, delete i-000001/2="]
+    );
+    let later = [
         lookups(&[false, false]),
         MockReply::Items(vec![OK; 2]),
         lookups(&[true, true]),
     ];
-    let server = MockSearchServer::start(replies, None);
-    let mut sink = TestWriter::keyed(&server, &[]);
+    let server = MockSearchServer::start(refused().into_iter().chain(later), None);
+    let mut sink = TestWriter::accepting(&server, 1, &error);
     sink.write("+1=b -2=a").checkpoint().unwrap();
     // The block is lifted.
     sink.write("+1=c").checkpoint().unwrap();
@@ -273,7 +291,57 @@ fn a_change_that_a_read_only_older_index_refuses_goes_to_the_write_index_with_a_
         example.contains("remove the write block of 'i-000001'"),
         "{example}"
     );
-    assert!(example.ends_with("delete its document '1'"), "{example}");
+    assert!(example.contains("the document '1'"), "{example}");
+}
+
+#[test]
+fn a_change_finds_its_document_in_the_oldest_of_many_indexes_behind_a_filter_and_a_routing() {
+    let member = |number: usize| {
+        let alias =
+            json!({"is_write_index": number == 40, "filter": {"term": {"k": "1"}}, "index_routing": "r"});
+        (format!("i-{number:06}"), json!({"aliases": {"i": alias}}))
+    };
+    let replies = [
+        items(&[answered("i-000040", 201, "created")]),
+        reply(Value::Object((1..=40).map(member).collect())),
+        lookups(&Vec::from_iter(
+            (1..=40).map(|number| number == 1 || number == 40),
+        )),
+    ];
+    let server = MockSearchServer::start(replies, None);
+    let mut sink = TestWriter::keyed(&server, &[]);
+    sink.write("+1=b").checkpoint().unwrap();
+    assert_eq!(server.summary()[3..], ["update i-000001/1=b, delete i-000040/1="]);
+    let requests = server.requests();
+    let routed = requests
+        .iter()
+        .map(|request| request.body.matches(r#""routing":"r""#).count());
+    assert_eq!(Vec::from_iter(routed), [0, 0, 40, 2]);
+    assert_eq!(sink.warnings(), [0; 0]);
+}
+
+#[test]
+fn a_change_that_misses_its_document_blocks_if_a_rollover_has_left_indexes_that_cannot_be_searched() {
+    for (changes, index, status, result, blocks) in [
+        (">1=b", "i-000002", 201, "created", true),
+        ("-1=b", "i-000002", 404, "not_found", true),
+        (">1=b", "i-000002", 200, "updated", false),
+        ("+1=a >1=b", "i-000002", 201, "created", false),
+        (">1=b", "i-000001", 201, "created", false),
+        (">1=b", "i-202401", 201, "created", false),
+    ] {
+        let without_write_index = reply(json!({index: {"aliases": {"i": {}}}}));
+        for listing in [MockReply::Whole(403, ""), without_write_index] {
+            let server = MockSearchServer::start([items(&[answered(index, status, result)]), listing], None);
+            let outcome = TestWriter::keyed(&server, &[]).write(changes).checkpoint();
+            let kind = outcome.err().map(|error| error.kind);
+            assert_eq!(
+                kind,
+                blocks.then_some(ConnectorErrorKind::Loss),
+                "{changes}: {index} {result}"
+            );
+        }
+    }
 }
 
 #[test]
