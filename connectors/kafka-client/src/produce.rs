@@ -22,8 +22,9 @@ pub struct Outbound {
 /// What became of a request.
 #[derive(Debug)]
 pub struct Produced {
-    /// For each batch. After a retriable error it is not known whether the batch was written.
-    pub outcomes: Vec<Result<(), Error>>,
+    /// For each batch, the offset of its first record if the broker reports that. After a retriable error it is not known
+    /// whether the batch was written.
+    pub outcomes: Vec<Result<Option<i64>, Error>>,
     /// How long the next request has to wait because of a quota.
     pub throttle: Duration,
 }
@@ -73,7 +74,7 @@ impl KafkaCluster {
                 )));
             };
             if found.error_code == ResponseError::DuplicateSequenceNumber.code() {
-                return Ok(());
+                return Ok(None);
             }
             Error::check(found.error_code, || {
                 // The broker's texts about single records have times and offsets, which differ at each attempt, as
@@ -86,7 +87,8 @@ impl KafkaCluster {
                     .map(|broker_message| format!(" ({broker_message:.300})"))
                     .unwrap_or_default();
                 format!("topic '{topic}' rejects the write{broker_message}")
-            })
+            })?;
+            Ok(Some(found.base_offset).filter(|offset| *offset >= 0))
         };
         Produced {
             outcomes: batches.iter().map(outcome).collect(),

@@ -6,6 +6,7 @@ use super::transactions::OpenTransaction;
 use super::{KafkaSender, METADATA_MAX_AGE, METADATA_RETRY_DELAY, QueueId, SenderEvent, table_rejection};
 use crate::errors::{classify, with_advice};
 use holdfast_dataflow::connector::ConnectorError;
+use holdfast_dataflow::loss::Loss;
 use holdfast_dataflow::rejection::{BLOCKED_RETRY_INTERVAL, RecordOrigin, Rejected, RejectionAction};
 use holdfast_kafka_client::{Error, Outbound, Produced, RETRY_BACKOFF, ResponseError as Code};
 use std::collections::{BTreeMap, BTreeSet};
@@ -206,20 +207,28 @@ impl KafkaSender {
     pub(super) fn delivered(
         &mut self,
         id: QueueId,
-        outcome: Result<(), Error>,
+        outcome: Result<Option<i64>, Error>,
         now: Instant,
     ) -> Result<(), ConnectorError> {
         let partition_queue = &mut self.queues_by_topic[id.0].queues[id.1];
         partition_queue.busy = false;
         let failures = std::mem::take(&mut partition_queue.failures);
         partition_queue.retry_at = None;
-        let Err(error) = outcome else {
-            self.status.resume(&mut partition_queue.is_blocked);
-            if let Some(pending) = partition_queue.queue.pop_front() {
-                self.finish_batch(pending.interval, pending.charge);
-            }
-            return Ok(());
+        let error = match outcome {
+            Ok(first_offset) => return self.acknowledged(id, first_offset),
+            Err(error) => error,
         };
+        // The broker knows the producer, and a partition has one batch in flight. A producer that has expired is unknown.
+        if error.code() == Some(Code::OutOfOrderSequenceNumber)
+            && self.identity.is_some()
+            && let Some(end) = partition_queue.acknowledged_end
+        {
+            self.lose_records(
+                id.0,
+                &format!("partition {} lacks the last batch before offset {end}", id.1),
+            )?;
+        }
+        let partition_queue = &mut self.queues_by_topic[id.0].queues[id.1];
         match error.code() {
             None if matches!(error, Error::TooLarge(_)) => return self.find_bad_record(id, &error, now),
             Some(
@@ -236,9 +245,6 @@ impl KafkaSender {
             {
                 partition_queue.split(1).map_err(|error| classify(&error))?;
                 partition_queue.epoch_bumps += 1;
-                self.context.warnings.report("times that Kafka had lost the writer's last records", 1, || {
-                    format!("{error}; the log was truncated or emptied, or the topic recreated, and writing continues")
-                });
             }
             _ if error.is_retriable() => {}
             _ => {
@@ -263,6 +269,47 @@ impl KafkaSender {
         }
         self.last_error = Some(error);
         Ok(())
+    }
+
+    /// The broker has written a partition queue's first batch. An offset that it has assigned before shows a lost log.
+    fn acknowledged(
+        &mut self,
+        (topic, partition): QueueId,
+        first_offset: Option<i64>,
+    ) -> Result<(), ConnectorError> {
+        let former_end = self.queues_by_topic[topic].queues[partition].acknowledged_end;
+        if let Some((first, end)) = first_offset.zip(former_end).filter(|(first, end)| first < end) {
+            self.lose_records(
+                topic,
+                &format!("partition {partition} has gone back from offset {end} to {first}"),
+            )?;
+        }
+        let partition_queue = &mut self.queues_by_topic[topic].queues[partition];
+        self.status.resume(&mut partition_queue.is_blocked);
+        if let Some(pending) = partition_queue.queue.pop_front() {
+            let end = first_offset.map(|first| first + pending.rows.len() as i64);
+            partition_queue.acknowledged_end = end.or(former_end);
+            self.finish_batch(pending.interval, pending.charge);
+        }
+        Ok(())
+    }
+
+    /// Blocks the job, because Kafka does not say which records are left. The next attempt does not meet the loss again.
+    pub(super) fn lose_records(&self, topic: usize, evidence: &str) -> Result<(), ConnectorError> {
+        let name = &self.queues_by_topic[topic].topic;
+        let message = format!(
+            "Kafka has lost records that it had acknowledged in topic '{name}': {evidence}. The topic was recreated, or its \
+             log was truncated, as by an unclean leader election or with 'properties.acks' = '1'. To write them again, \
+             restore an older savepoint or run the job without state. If the job goes on, it writes only the rows since its \
+             last checkpoint again"
+        );
+        let occurrence = format!("{name} in attempt {}", self.context.attempt);
+        let loss = Loss::new(
+            "times that Kafka had lost the writer's last records",
+            &occurrence,
+            message,
+        );
+        self.context.warnings.block_unless_accepted(&loss)
     }
 
     fn finish_batch(&mut self, interval: u64, charge: usize) {

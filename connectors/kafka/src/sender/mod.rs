@@ -2,11 +2,12 @@
 //! acknowledges it, while the next one grows. With exactly-once, the records between two barriers are one transaction.
 //!
 //! `queues` holds the batches, `delivery` sends them and handles rejections, and `transactions` begins and prepares
-//! transactions.
+//! transactions. `key_spread` keeps the keys of changes in their partitions.
 //!
 //! The loop never waits for a broker: [`KafkaSender::step`] starts requests, and their results come back as [`SenderEvent`]s.
 
 mod delivery;
+mod key_spread;
 mod queues;
 mod transactions;
 
@@ -22,6 +23,7 @@ use holdfast_common::CheckpointId;
 use holdfast_dataflow::connector::{ConnectorError, ConnectorErrorKind, SinkContext};
 use holdfast_dataflow::rejection::{BLOCKED_RETRY_INTERVAL, RecordOrigin, Rejected, RejectionAction};
 use holdfast_kafka_client::{Error, KafkaCluster, ProducerIdentity, TopicConfig, TopicMetadata};
+use key_spread::KeySample;
 use queues::{TopicQueues, keeps_partition};
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
@@ -62,7 +64,7 @@ struct BarrierInterval {
 }
 
 enum SenderEvent {
-    Found(TopicMetadata, TopicConfig),
+    Found(TopicMetadata, TopicConfig, KeySample),
     ListsTransactions(bool),
     MetadataRefreshed(Result<Vec<TopicMetadata>, Error>),
     Identified(ProducerIdentity),
@@ -77,7 +79,7 @@ enum SenderEvent {
     },
     Delivered {
         leader: i32,
-        outcomes: Vec<(QueueId, Result<(), Error>)>,
+        outcomes: Vec<(QueueId, Result<Option<i64>, Error>)>,
         throttle: Duration,
     },
     Unthrottled {
@@ -232,7 +234,10 @@ impl KafkaSender {
         {
             match command {
                 SenderCommand::Topic(name) => self.find(name),
-                SenderCommand::Records(records) => self.sort(&records, now),
+                SenderCommand::Records(records) => {
+                    self.check_keys(&records)?;
+                    self.sort(&records, now);
+                }
                 SenderCommand::Barrier {
                     checkpoint,
                     completed,
@@ -269,6 +274,9 @@ impl KafkaSender {
 
     fn find(&mut self, name: String) {
         self.finding = true;
+        let has_change_keys =
+            self.target.partitioner == KafkaPartitioner::ByChangeKey && self.target.writes_keys;
+        let key_partitions = self.key_partitions.clone();
         self.call_or_block(async move |cluster| {
             let absent = Error::Unreachable(format!(
                 "Kafka has no topic '{name}' and does not create topics automatically; create it"
@@ -287,7 +295,11 @@ impl KafkaSender {
                 found => found?,
             };
             let config = cluster.topic_config(&topic).await;
-            Ok(SenderEvent::Found(topic, config))
+            let sample = match has_change_keys && key_partitions.counts(&topic).is_empty() {
+                true => KeySample::read(&cluster, &topic).await?,
+                false => KeySample::default(),
+            };
+            Ok(SenderEvent::Found(topic, config, sample))
         });
     }
 
@@ -387,13 +399,11 @@ impl KafkaSender {
 
     fn handle(&mut self, event: SenderEvent, now: Instant) -> Result<(), ConnectorError> {
         match event {
-            SenderEvent::Found(topic, config) => {
+            SenderEvent::Found(topic, config, sample) => {
                 self.check_topic(&topic, config);
                 let subtask = self.context.subtask as usize;
                 let mut topic_queues = TopicQueues::new(&topic, config, &self.target, subtask);
-                if let Some(partitions) = self.restored_partitions(&topic) {
-                    topic_queues.spread_keys(partitions);
-                }
+                self.spread_keys(&topic, &mut topic_queues, sample)?;
                 self.queues_by_topic.push(topic_queues);
                 self.learn(&topic)?;
                 self.finding = false;
@@ -464,13 +474,22 @@ impl KafkaSender {
     }
 
     fn learn(&mut self, topic: &TopicMetadata) -> Result<(), ConnectorError> {
-        let Some(topic_queues) = self
+        let Some(number) = self
             .queues_by_topic
-            .iter_mut()
-            .find(|topic_queues| topic_queues.topic == topic.name)
+            .iter()
+            .position(|topic_queues| topic_queues.topic == topic.name)
         else {
             return Ok(());
         };
+        let known = &self.queues_by_topic[number];
+        let is_recreated = topic
+            .id
+            .zip(known.topic_id)
+            .is_some_and(|(current, former)| current != former);
+        if is_recreated && known.queues.iter().any(|queue| queue.acknowledged_end.is_some()) {
+            self.lose_records(number, "it has another topic id now")?;
+        }
+        let topic_queues = &mut self.queues_by_topic[number];
         let before = topic_queues.queues.len();
         if topic.id != topic_queues.topic_id && topic.partitions.len() < before {
             return Err(ConnectorError::io(format!(
@@ -478,28 +497,13 @@ impl KafkaSender {
                 topic.name
             )));
         }
+        topic_queues.topic_id = topic.id.or(topic_queues.topic_id);
         topic_queues.learn(topic);
         if self.target.partitioner == KafkaPartitioner::ByChangeKey {
             self.key_partitions.keep(topic, topic_queues.first_count);
             self.report_unused_partitions();
         }
         Ok(())
-    }
-
-    /// The number of partitions over which earlier attempts have spread a topic's keys.
-    fn restored_partitions(&self, topic: &TopicMetadata) -> Option<usize> {
-        let counts = self.key_partitions.counts(topic);
-        if counts.len() > 1 {
-            let what = "changelog topics in which keys have moved to other partitions";
-            self.context.warnings.report(what, 1, || {
-                format!(
-                    "topic '{}' grew before all subtasks had found it, so a reader may end with a key's old value; write to \
-                     a new topic with `holdfast update`",
-                    topic.name
-                )
-            });
-        }
-        counts.first().copied().filter(|partitions| *partitions > 0)
     }
 
     fn report_unused_partitions(&self) {

@@ -6,7 +6,7 @@ use holdfast_kafka_client::{
     BatchBuilder, Compression, Error, KafkaBatch, Producer, ProducerIdentity, TopicConfig, TopicId,
     TopicMetadata, batches, partition_of,
 };
-use std::collections::VecDeque;
+use std::collections::{HashMap, VecDeque};
 use tokio::time::Instant;
 
 /// The default of `batch.size`. Kafka's client has 16 KiB, which costs a request and a checksum every few rows; brokers take a
@@ -30,6 +30,8 @@ pub(super) struct TopicQueues {
     pub(super) broker_request_bytes: Option<usize>,
     /// The number of partitions over which the keys of changes are spread.
     pub(super) first_count: usize,
+    /// Keys that the topic has in another partition than the sink would choose, with that partition.
+    pub(super) misplaced_keys: HashMap<Vec<u8>, usize>,
     subtask: usize,
     /// The partition queue of the last record without a key.
     at: usize,
@@ -47,6 +49,8 @@ pub(super) struct PartitionQueue {
     pub(super) retry_at: Option<Instant>,
     /// How often the broker has lost the sequence of a writer without transactions, which then takes the next epoch.
     pub(super) epoch_bumps: i16,
+    /// The offset behind the last batch that the broker has acknowledged.
+    pub(super) acknowledged_end: Option<i64>,
     /// Who has written last, and how many records.
     sequence: Option<(ProducerIdentity, i32)>,
     /// The size of the batch that was sent last, before compression.
@@ -189,6 +193,7 @@ impl TopicQueues {
             request_bytes: request_bytes.min(config.request_bytes_max.unwrap_or(usize::MAX)),
             broker_request_bytes: config.request_bytes_max,
             first_count: topic.partitions.len(),
+            misplaced_keys: HashMap::new(),
             subtask,
             // Subtasks begin at different partitions.
             at: subtask % topic.partitions.len(),

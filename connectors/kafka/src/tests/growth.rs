@@ -4,10 +4,18 @@ use super::harness::{KafkaHarness, rows};
 use super::mock::{Log, Mock};
 use super::{KafkaSink, upsert};
 use holdfast_common::CheckpointId;
-use holdfast_dataflow::connector::RestoredSink;
+use holdfast_dataflow::connector::{ConnectorError, ConnectorErrorKind, RestoredSink};
 
 /// Writes 30 keys in an attempt that restores these states. Returns its state, and how many partitions have records.
 fn attempt(harness: &mut KafkaHarness, mock: &Mock, states: &[&Vec<u8>]) -> (Option<Vec<u8>>, usize) {
+    try_attempt(harness, mock, states).unwrap()
+}
+
+fn try_attempt(
+    harness: &mut KafkaHarness,
+    mock: &Mock,
+    states: &[&Vec<u8>],
+) -> Result<(Option<Vec<u8>>, usize), ConnectorError> {
     mock.state().logs.iter_mut().for_each(|log| log.producer = None);
     harness.restored = Some(RestoredSink {
         states: states.iter().copied().cloned().collect(),
@@ -18,14 +26,14 @@ fn attempt(harness: &mut KafkaHarness, mock: &Mock, states: &[&Vec<u8>]) -> (Opt
     writer.write(&rows(&Vec::from_iter(0..30))).unwrap();
     let prepare = writer.prepare(CheckpointId(1)).unwrap();
     let state = writer.state();
-    prepare().unwrap();
+    prepare()?;
     let used = mock
         .state()
         .logs
         .iter()
         .filter(|log| !log.records.is_empty())
         .count();
-    (state.map(|encode| encode()), used)
+    Ok((state.map(|encode| encode()), used))
 }
 
 #[test]
@@ -59,15 +67,47 @@ fn keys_keep_their_partitions_until_the_topic_is_recreated() {
 }
 
 #[test]
-fn subtasks_that_have_found_different_counts_are_reported() {
+fn a_job_without_state_finds_the_former_number_of_partitions_from_the_keys() {
+    for grown in [3, 4, 8] {
+        let (mut harness, mock) = KafkaHarness::mocked(2);
+        let first = attempt(&mut harness, &mock, &[]);
+        mock.state().logs.resize(grown, Log::default());
+        assert_eq!(attempt(&mut harness, &mock, &[]), first);
+    }
+}
+
+#[test]
+fn a_key_that_another_partitioner_has_placed_blocks_the_job_only_if_the_job_writes_it() {
+    let (mut harness, mock) = KafkaHarness::mocked(2);
+    (0..2).for_each(|partition| mock.state().append(partition, [1]));
+    attempt(&mut harness, &mock, &[]);
+    mock.state().logs.swap(0, 1);
+    let records = || {
+        mock.state()
+            .logs
+            .iter()
+            .map(|log| log.records.len())
+            .sum::<usize>()
+    };
+    let before = records();
+    let error = try_attempt(&mut harness, &mock, &[]).unwrap_err();
+    assert_eq!(
+        (error.kind, records()),
+        (ConnectorErrorKind::Loss, before),
+        "{error}"
+    );
+}
+
+#[test]
+fn subtasks_that_have_found_different_counts_block_the_job_before_their_keys_move() {
     let (mut harness, mock) = KafkaHarness::mocked(2);
     let early = attempt(&mut harness, &mock, &[]).0.unwrap();
-    mock.state().logs.push(Log::default());
+    // The first subtask has had no row yet.
+    mock.state().logs = vec![Log::default(); 3];
     let late = attempt(&mut harness, &mock, &[]).0.unwrap();
-    assert_eq!(attempt(&mut harness, &mock, &[&late, &early]).0, Some(early));
+    let error = try_attempt(&mut harness, &mock, &[&late, &early]).unwrap_err();
     assert!(
-        harness.warnings().contains("keys have moved"),
-        "{}",
-        harness.warnings()
+        error.kind == ConnectorErrorKind::Loss && error.message.contains("grew before all subtasks"),
+        "{error}"
     );
 }

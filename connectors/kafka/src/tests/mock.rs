@@ -382,11 +382,16 @@ impl State {
     fn produce(&mut self, request: &ProduceRequest) -> ProduceResponse {
         let topic = TopicProduceResponse::default().with_name(self.name());
         let partitions = request.topic_data[0].partition_data.iter().map(|data| {
+            let end = self
+                .logs
+                .get(data.index as usize)
+                .map_or(0, |log| log.records.len());
             let error = self
                 .write(data.index as usize, data.records.as_ref().unwrap())
                 .err();
             PartitionProduceResponse::default()
                 .with_index(data.index)
+                .with_base_offset(end as i64)
                 .with_error_code(code(error))
         });
         ProduceResponse::default().with_responses(vec![topic.with_partition_responses(partitions.collect())])
@@ -402,7 +407,9 @@ impl State {
         let log = &mut self.logs[partition];
         let known = log.producer.filter(|(epoch, _)| *epoch == producer_epoch);
         if sequence != known.map_or(0, |(_, next)| next) {
-            return Err(ResponseError::OutOfOrderSequenceNumber);
+            return Err(known.map_or(ResponseError::UnknownProducerId, |_| {
+                ResponseError::OutOfOrderSequenceNumber
+            }));
         }
         let mut batch = batches(bytes).next().unwrap().unwrap();
         batch.unpack().unwrap();

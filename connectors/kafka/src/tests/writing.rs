@@ -1,7 +1,7 @@
 //! Writers whose batches are rejected, and the partitions of changes, against the mock broker.
 
 use super::harness::{KafkaHarness, prepare, rows, until};
-use super::mock::Mock;
+use super::mock::{Mock, State};
 use super::{KafkaSink, upsert};
 use holdfast_common::CheckpointId;
 use holdfast_dataflow::connector::{ConnectorErrorKind, Readiness, RowKind};
@@ -146,7 +146,39 @@ fn a_writer_that_the_broker_has_forgotten_goes_on_in_a_new_epoch() {
     prepare(&mut writer, 3, &[5]);
     assert_eq!(ids(&mock), [1, 2, 3, 4, 5]);
     assert_eq!(mock.state().logs[0].producer, Some((1, 3)));
-    assert!(harness.warnings().contains("had lost the writer's last records"));
+    assert_eq!(harness.warnings(), "");
+}
+
+#[test]
+fn records_that_the_broker_has_lost_block_the_job() {
+    type Fault = fn(&mut State);
+    let cases: [(Fault, &str); 2] = [
+        (|state| state.recreate(1), "has gone back from offset 4 to 0"),
+        (
+            |state| {
+                state.truncate(2);
+                state.logs[0].producer = Some((0, 2));
+                // Another writer has filled the gap.
+                state.append(0, 10..20);
+            },
+            "lacks the last batch before offset 4",
+        ),
+    ];
+    for (lose, evidence) in cases {
+        let (harness, mock) = KafkaHarness::mocked(1);
+        let mut writer = harness.writer(&harness.sink(""), 1);
+        prepare(&mut writer, 1, &[1, 2]);
+        prepare(&mut writer, 2, &[3, 4]);
+        lose(&mut mock.state());
+        writer.write(&rows(&[5])).unwrap();
+        let error = writer.prepare(CheckpointId(3)).unwrap()().unwrap_err();
+        assert_eq!(error.kind, ConnectorErrorKind::Loss, "{error}");
+        // The sink may refresh its metadata before the broker answers again.
+        assert!(
+            error.message.contains(evidence) || error.message.contains("another topic id"),
+            "{error}"
+        );
+    }
 }
 
 #[test]
