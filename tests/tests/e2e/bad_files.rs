@@ -69,7 +69,30 @@ fn a_job_goes_on_once_a_bad_line_is_fixed_or_its_file_removed() {
         wait_standstill(cluster, &job, "b.csv, line 1")?;
         std::fs::remove_file(cluster.home().join("in/b.csv"))?;
         save(cluster, "c.csv", 21..30, "")?;
-        wait_rows(&cluster.out("copies"), 30)
+        // It is a loss if a checkpoint has listed the file before its line was read.
+        wait::until_true("the rows of the next file", LATER, || {
+            let view = cluster.rest().get(&format!("/v1/jobs/{}", job.0), SOON)?;
+            if view["standstill"]["loss"].is_string() {
+                cluster.cli(&["accept", &job.0])?;
+            }
+            oracle::check_numbers(&visible_lines(&cluster.out("copies"))?, 30).map(|()| true)
+        })
+    });
+}
+
+#[test]
+fn a_file_that_is_edited_after_it_was_read_blocks_until_that_is_accepted() {
+    with_cluster("edited-file", small(), |cluster| {
+        let job = watch(cluster, "")?;
+        save(cluster, "a.csv", 0..10, "")?;
+        wait_rows(&cluster.out("copies"), 10)?;
+        save(cluster, "a.csv", 0..1, "")?;
+        wait_standstill(cluster, &job, "the rows of both versions would count")?;
+        wait_rows(&cluster.out("copies"), 10)?;
+        cluster.cli(&["accept", &job.0])?.expect_code(0)?;
+        wait::until_true("the row of the new version", LATER, || {
+            Ok(visible_lines(&cluster.out("copies"))?.len() == 11)
+        })
     });
 }
 

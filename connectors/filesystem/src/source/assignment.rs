@@ -1,9 +1,10 @@
 //! Assigns the files and segments of a bounded table to subtasks. Every subtask computes the same assignment by itself: from
 //! the listing at the first start, and from the checkpoint afterwards.
 
-use super::bad_input::{SKIP_FILE, report_removed};
+use super::bad_input::SKIP_FILE;
 use super::file::SourcePath;
 use super::header::head;
+use super::losses::block_at_emptied_file;
 use super::objects::Prefetch;
 use super::position::{FilePosition, LISTED, PendingSegments};
 use super::segments::{Segmentation, file_of, id_of, owner, segment_of};
@@ -170,7 +171,7 @@ impl TextFileReader {
             let is_begun = share.position.offset > 0 || share.waiting.is_some();
             let is_emptied = !share.finished && is_begun && found.is_some_and(|found| found.stat.size == 0);
             if is_emptied {
-                report_removed(&self.context, &path, &share.position.location());
+                block_at_emptied_file(&self.context, &path, &share.position.location())?;
             }
             let split = self.push(
                 id_of(&name, segment),

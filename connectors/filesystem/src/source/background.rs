@@ -4,6 +4,7 @@
 //! and they take effect when the slot takes the result. So a checkpoint never waits for the store, and has exactly the rows
 //! that were emitted.
 
+use super::losses::block_at_skipped_keys;
 use super::objects::ObjectFiles;
 use super::split::nonzero_millis;
 use super::table::FileTable;
@@ -199,6 +200,8 @@ pub(super) struct BackgroundReader {
     just_finished: Option<usize>,
     listed: usize,
     candidates: Vec<usize>,
+    /// The table's objects whose keys are no paths, sorted.
+    skipped_keys: Vec<String>,
     origins: Option<RowOrigins>,
 }
 
@@ -247,9 +250,10 @@ impl BackgroundReader {
             just_finished: None,
             listed: 0,
             candidates: Vec::new(),
+            skipped_keys: Vec::new(),
             origins: None,
         };
-        reader.apply(thread.changes(true));
+        reader.apply(thread.changes(true))?;
         let (demand, wake) = (Arc::clone(&reader.demand), reader.context.wake.clone());
         io_pool::spawn(move || async move {
             // After a panic the slot finds the channel closed.
@@ -258,9 +262,9 @@ impl BackgroundReader {
         Ok(reader)
     }
 
-    fn apply(&mut self, changes: ReaderChanges) {
+    fn apply(&mut self, changes: ReaderChanges) -> Result<(), ConnectorError> {
         if changes.snapshot.has_all {
-            self.report_skipped_keys(changes.skipped_keys);
+            self.check_skipped_keys(changes.skipped_keys)?;
             self.entries.clear();
             self.changed = None;
         }
@@ -275,20 +279,18 @@ impl BackgroundReader {
             self.listed += 1;
         }
         self.candidates = changes.candidates;
+        Ok(())
     }
 
     /// Every subtask lists the same keys.
-    fn report_skipped_keys(&self, keys: Vec<String>) {
-        for key in keys.into_iter().filter(|_| self.context.subtask == 0) {
-            let what = "objects that are not read because their keys are not valid paths";
-            let example = || {
-                format!(
-                    "'{key}' in '{}': copy it to another key",
-                    self.table.root.display()
-                )
-            };
-            self.context.warnings.report(what, 1, example);
+    fn check_skipped_keys(&mut self, mut keys: Vec<String>) -> Result<(), ConnectorError> {
+        keys.retain(|key| self.table.would_read(key));
+        if keys.is_empty() || self.context.subtask > 0 {
+            return Ok(());
         }
+        self.skipped_keys.append(&mut keys);
+        self.skipped_keys.sort_unstable();
+        block_at_skipped_keys(&self.context, &self.table.root, &self.skipped_keys)
     }
 
     fn poll_for(&mut self, demand: &ReaderDemand) -> Result<SourcePoll, ConnectorError> {
@@ -314,7 +316,7 @@ impl BackgroundReader {
             let _ = self.resume.send(());
         }
         match self.outcomes.try_recv() {
-            Ok(Ok(outcome)) => Ok(self.deliver(outcome)),
+            Ok(Ok(outcome)) => self.deliver(outcome),
             Ok(Err(FailedPoll { error, rejected })) => {
                 if let Some(rejected) = rejected {
                     // It fails again, and the task then knows that a dead-letter table would help.
@@ -331,8 +333,8 @@ impl BackgroundReader {
         }
     }
 
-    fn deliver(&mut self, outcome: PollOutcome) -> SourcePoll {
-        self.apply(outcome.changes);
+    fn deliver(&mut self, outcome: PollOutcome) -> Result<SourcePoll, ConnectorError> {
+        self.apply(outcome.changes)?;
         self.origins = outcome.origins;
         for record in outcome.dead_letters {
             // The reader has the same policy.
@@ -352,7 +354,7 @@ impl BackgroundReader {
             SourcePoll::End => self.has_ended = true,
             SourcePoll::Batch(_) | SourcePoll::Changes(..) | SourcePoll::Marker(_) => {}
         }
-        outcome.poll
+        Ok(outcome.poll)
     }
 }
 

@@ -5,8 +5,9 @@
 //! subtask recognises it after a rename. An immutable object keeps its name, so that decides.
 
 use super::background::DetachableReader;
-use super::bad_input::{SKIP_FILE, reject, report_read_again, report_removed};
+use super::bad_input::{SKIP_FILE, reject};
 use super::file::{FileStat, SourcePath};
+use super::losses::{FileChange, FileLosses, RenamedFiles, block_at_emptied_file};
 use super::monitor::GONE_FILES_MAX;
 use super::objects::Prefetch;
 use super::parking::{OpenSplit, ParkingStep, SplitParking};
@@ -59,6 +60,7 @@ pub(super) struct BinaryReader {
     /// All files of a monitored directory at the last scan, so that unchanged ones are not opened again.
     seen: BTreeMap<String, ScannedFile>,
     scans: ScanSchedule,
+    losses: FileLosses,
     /// Of the last batch.
     origins: Option<RowOrigins>,
     /// See [`DetachableReader::take_changed`].
@@ -126,6 +128,7 @@ impl BinaryReader {
     ) -> Result<Self, ConnectorError> {
         let mut reader = Self {
             is_one_file: table.is_one_file(&restored)?,
+            losses: FileLosses::new(&table, &context, &restored)?,
             table,
             format,
             context,
@@ -326,11 +329,11 @@ impl BinaryReader {
             }
             OpenOutcome::Empty { had_content } => {
                 if had_content {
-                    report_removed(
+                    block_at_emptied_file(
                         &self.context,
                         &split.path,
                         &format!("row {}", split.position.offset),
-                    );
+                    )?;
                 }
                 self.finish(number);
             }
@@ -482,6 +485,15 @@ impl BinaryReader {
     fn complete_files(&mut self, now_ms: u64) -> Result<BTreeMap<(u64, String), ListedFile>, ConnectorError> {
         let (mut before, mut mine) = (std::mem::take(&mut self.seen), BTreeMap::new());
         let mut files = self.table.files_if_there(self.is_one_file)?;
+        let mut unfinished = self
+            .unfinished
+            .keys()
+            .filter_map(|number| self.splits.get(number));
+        if unfinished.any(|split| !files.contains_key(split.name())) {
+            // A listing can miss a file that is renamed meanwhile.
+            files = self.table.files_if_there(self.is_one_file)?;
+        }
+        self.losses.begin_scan(&files);
         let is_by_name = self.table.root.is_immutable();
         files.retain(|name, found| found.is_wanted && (!is_by_name || self.reads(name, None)));
         let unknown = files
@@ -554,8 +566,16 @@ impl BinaryReader {
         for (number, name, found) in again {
             self.rebind(number, name, found);
         }
+        let has_unfinished = lost.iter().any(|number| self.unfinished.contains_key(number));
+        // With the files of other subtasks, and those that are not complete.
+        let mut listed = match has_unfinished {
+            true => self.table.files_if_there(self.is_one_file)?,
+            false => FileListing::new(),
+        };
+        listed.retain(|_, found| found.stat.size > 0);
+        let renamed = RenamedFiles::among(&listed);
         for number in lost {
-            self.handle_missing(number)?;
+            self.handle_missing(number, &renamed)?;
         }
         if !free.is_empty() {
             self.add_new_files(free);
@@ -571,6 +591,9 @@ impl BinaryReader {
         split.position.moved_to = (name != file_of(&split.id)).then_some(name);
         split.position.is_gone = false;
         split.position.mtime_ns = found.stat.mtime_ns;
+        if let Some(identity) = &mut split.position.identity {
+            identity.object = found.stat.object;
+        }
         if found.stat.size > split.position.size && !self.unfinished.contains_key(&number) {
             // A finished split never speaks again, so appended blocks are a new one.
             split.id = format!("{}//{}", stem_of(&split.id), split.position.size);
@@ -582,23 +605,33 @@ impl BinaryReader {
     }
 
     /// A split's file is not among the complete ones.
-    fn handle_missing(&mut self, number: usize) -> Result<(), ConnectorError> {
+    fn handle_missing(&mut self, number: usize, renamed: &RenamedFiles<'_>) -> Result<(), ConnectorError> {
         let Some(split) = self.splits.get_mut(&number) else {
             return Ok(());
         };
         let replacement = self.seen.get(split.name());
         let is_being_written = replacement.is_some_and(|seen| seen.fingerprint.is_none());
+        // An update may have changed the pattern.
+        let is_wanted = self.table.wanted(&split.path);
+        let block = |change: FileChange<'_>| match is_wanted {
+            true => self.losses.block(&split.id, &split.path, &split.position, change),
+            false => Ok(()),
+        };
         match self.unfinished.get(&number) {
             // It can be read to its end as long as it is open.
             Some(Some(_)) => {}
             None => {
                 if replacement.is_some() && !is_being_written && !split.position.is_gone {
-                    report_read_again(&self.context, &split.path);
+                    block(FileChange::ReplacedAfterItsEnd)?;
                 }
                 split.position.is_gone |= !is_being_written;
             }
             // Nothing was read of it: if it comes back, it is new.
             Some(None) if split.position.offset == 0 => {
+                let is_removed = replacement.is_none_or(|seen| seen.stat.size == 0);
+                if is_removed && !renamed.has(&split.path, &split.position) {
+                    block(FileChange::RemovedUnread)?;
+                }
                 self.splits.remove(&number);
                 self.finish(number);
             }
@@ -611,20 +644,13 @@ impl BinaryReader {
                 )));
             }
             Some(None) => {
+                let place = format!("row {}", split.position.offset);
                 if replacement.is_none_or(|seen| seen.stat.size == 0) {
-                    report_removed(
-                        &self.context,
-                        &split.path,
-                        &format!("row {}", split.position.offset),
-                    );
+                    block(FileChange::Removed(&place))?;
                 } else if !is_being_written {
-                    let example = || format!("{}: after row {}", split.path.display(), split.position.offset);
-                    self.context.warnings.report(
-                        "files that were replaced before they were read to their end",
-                        1,
-                        example,
-                    );
+                    block(FileChange::Replaced(&place))?;
                 }
+                split.position.is_gone |= !is_being_written;
                 // Whenever it is found again, it counts as grown and is read on.
                 split.position.size = 0;
                 self.finish(number);

@@ -110,6 +110,15 @@ impl SourcePath {
         self.is_immutable() && has_same_tag(stat.mtime_ns, mtime_ns)
     }
 
+    /// What a copy or a compressed copy of a file has in common with it: the size of an immutable object, and otherwise the
+    /// modification time.
+    pub(super) fn content_mark(&self, size: u64, mtime_ns: i64) -> i64 {
+        match self.is_immutable() {
+            true => size.cast_signed(),
+            false => mtime_ns,
+        }
+    }
+
     /// Opens the file that is there now.
     pub(super) fn open(&self) -> std::io::Result<(InputFile, FileStat)> {
         if let Some(objects) = &self.objects {

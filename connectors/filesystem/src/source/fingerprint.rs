@@ -29,6 +29,8 @@ pub(super) struct FirstLineHashes {
     pub complete: Option<u64>,
     /// Also of a line without its line end, so that a late line feed does not move the file to another subtask.
     pub for_assignment: Option<u64>,
+    /// The line is a header that no option announces, which all files of the table may share.
+    pub is_header: bool,
 }
 
 pub(super) fn first_line_hashes(
@@ -42,12 +44,14 @@ pub(super) fn first_line_hashes(
     let line_ends = line_ends_of(path, format, true)?;
     line_ends.swap(&mut head);
     let text = head.strip_prefix(BYTE_ORDER_MARK).unwrap_or(&head);
-    let before = match decoder.parse_header(text, false) {
-        Ok(beginning) => beginning.map_or(text.len(), |beginning| {
-            beginning.before.bytes - beginning.detected_bytes
-        }),
+    let (before, is_header) = match decoder.parse_header(text, false) {
+        Ok(Some(header)) => (
+            header.before.bytes - header.detected_bytes,
+            header.detected_bytes > 0,
+        ),
+        Ok(None) => (text.len(), false),
         // The reader of the file reports the error.
-        Err(_) => 0,
+        Err(_) => (0, false),
     };
     let rows = text.get(before..).unwrap_or_default();
     // A carriage return belongs to the line, so the hash stays the same if a line feed is appended to it.
@@ -65,6 +69,7 @@ pub(super) fn first_line_hashes(
     Ok(FirstLineHashes {
         complete: line.map(hash),
         for_assignment: line.or((!unfinished.is_empty()).then_some(unfinished)).map(hash),
+        is_header,
     })
 }
 

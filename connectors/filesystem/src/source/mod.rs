@@ -2,7 +2,8 @@
 //!
 //! `table` lists the files, except in the partitions that `pruning` excludes. `text_reader` reads text formats through `stream`
 //! and `split`; `binary_reader` reads Parquet and Avro. `assignment` and `segments` divide a bounded table among subtasks;
-//! `monitor` follows files that grow, move or vanish.
+//! `monitor` follows files that grow, move or vanish. `writer` finds out whether a file is complete, and `losses` blocks the job
+//! if rows would be missing or repeated.
 //!
 //! The readers get all bytes through `file`. If those are in `objects`, `background` runs the reader off the slot's thread.
 
@@ -16,6 +17,7 @@ mod file;
 mod fingerprint;
 mod header;
 mod line_locator;
+mod losses;
 mod monitor;
 mod objects;
 mod parking;
@@ -33,6 +35,7 @@ mod table;
 pub(crate) mod tests;
 mod text_reader;
 mod utf16;
+mod writer;
 
 #[cfg(feature = "fuzzing")]
 pub use position::file_position;

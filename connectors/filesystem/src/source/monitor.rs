@@ -8,11 +8,11 @@
 //! With several subtasks, the hash of a file's first line decides which one reads it, because its name may change. An
 //! immutable object keeps its name, so that decides, and no other subtask fetches it.
 
-use super::bad_input::{report_read_again, report_removed};
 use super::file::{FileStat, SourcePath};
 use super::fingerprint::{
     ContentMatch, FirstLineHashes, content_match, first_line, first_line_hashes, is_copy_of,
 };
+use super::losses::{FileChange, RenamedFiles, block_at_continued_line};
 use super::objects::Prefetch;
 use super::position::{FileIdentity, FilePosition};
 use super::segments::{file_of, stem_of};
@@ -60,9 +60,17 @@ impl TextFileReader {
             let is_newer = newest
                 .get(&stem)
                 .is_none_or(|(p, s)| (p.offset, !s.finished) < rank);
-            // Nothing was read of the others: they are found again.
+            let name = file_of(&state.split_id);
             if position.offset > 0 && is_newer {
                 newest.insert(stem, (position, state));
+            } else if position.offset == 0 && !state.finished && self.owns(name, 0) {
+                // The first scan finds it again, as a new file.
+                let path = match self.is_one_file {
+                    true => self.table.root.clone(),
+                    false => self.table.root.join(name),
+                };
+                let split = FileSplit::new(state.split_id, 0, path, position, false);
+                self.restored_unread.push(split);
             }
         }
         for (position, state) in newest.into_values() {
@@ -77,7 +85,11 @@ impl TextFileReader {
                 line = self.first_line_of(&path)?.for_assignment;
             }
             if self.reads(name, line) {
-                self.push(state.split_id, path, position, state.finished);
+                // Such an id says that the file has grown after a pause.
+                let has_paused =
+                    stem_of(&state.split_id) != state.split_id && !state.split_id.ends_with("//0");
+                let split = self.push(state.split_id, path, position, state.finished);
+                split.has_pausing_writer = has_paused && !split.finished;
             }
         }
         Ok(())
@@ -89,6 +101,13 @@ impl TextFileReader {
             self.splits[*index].position.tail = stream.tail();
         }
         let mut free = self.table.files_if_there(self.is_one_file)?;
+        if self.unfinished().any(|split| !free.contains_key(split.name())) {
+            // A listing can miss a file that is renamed meanwhile.
+            free = self.table.files_if_there(self.is_one_file)?;
+        }
+        self.losses.begin_scan(&free);
+        self.block_at_removed_unread(&free)?;
+        self.restored_unread = Vec::new();
         free.retain(|_, found| !found.path.is_being_written());
         let (mut lost, mut unread) = (Vec::new(), Vec::new());
         let splits = self.splits.iter().enumerate();
@@ -135,6 +154,58 @@ impl TextFileReader {
             }
         }
         self.add_new_files(free)
+    }
+
+    fn unfinished(&self) -> impl Iterator<Item = &FileSplit> {
+        let splits = self.splits.iter().filter(|split| !split.finished);
+        splits.chain(&self.restored_unread)
+    }
+
+    /// Blocks at the files that had rows when they were listed, and are gone before their first read.
+    fn block_at_removed_unread(&self, files: &FileListing) -> Result<(), ConnectorError> {
+        let closed = self.splits.iter().enumerate();
+        let closed = closed.filter(|(index, split)| !split.is_dropped && !self.open.contains_key(index));
+        let mut removed: Vec<&FileSplit> = closed
+            .map(|(_, split)| split)
+            .chain(&self.restored_unread)
+            .collect();
+        removed.retain(|split| {
+            let has_rows = (split.position.size > 0 && !split.finished) || split.has_unfinished_line();
+            let is_there = || {
+                files
+                    .get(split.name())
+                    .is_some_and(|found| found.stat.size > 0 || found.path.is_being_written())
+            };
+            split.position.offset == 0
+                && has_rows
+                && !split.is_copy
+                && !is_there()
+                && self.table.wanted(&split.path)
+        });
+        if removed.is_empty() {
+            return Ok(());
+        }
+        let mut files = files.clone();
+        if self.is_one_file {
+            files.extend(self.table.neighbours());
+        }
+        // A log that is emptied was copied first.
+        let names = NameIndex::of(files.keys().map(String::as_str));
+        removed.retain(|split| {
+            let is_whole = |name: &String| files[name].stat.size >= split.position.size;
+            !(files.contains_key(split.name()) && names.named_after(split.name()).iter().any(is_whole))
+        });
+        // An emptied file still has its identity.
+        files.retain(|_, found| found.stat.size > 0);
+        let renamed = RenamedFiles::among(&files);
+        removed.retain(|split| !renamed.has(&split.path, &split.position));
+        removed
+            .into_iter()
+            .try_for_each(|split| self.block(split, FileChange::RemovedUnread))
+    }
+
+    fn block(&self, split: &FileSplit, change: FileChange<'_>) -> Result<(), ConnectorError> {
+        self.losses.block(&split.id, &split.path, &split.position, change)
     }
 
     /// Finds lost files among those of which nothing was read yet. Returns the others.
@@ -204,10 +275,9 @@ impl TextFileReader {
                     continue;
                 }
                 Some((name, found, _)) => {
-                    let what = "new files that begin like a short file that is gone, and whose rows may be read twice";
-                    self.context
-                        .warnings
-                        .report(what, 1, || found.path.display().to_string());
+                    if !position.is_gone {
+                        self.block(&self.splits[index], FileChange::MayContinueAs(&found.path))?;
+                    }
                     free.insert(name, found);
                 }
                 None => {}
@@ -247,6 +317,7 @@ impl TextFileReader {
         content_match: ContentMatch,
     ) -> Result<(), ConnectorError> {
         let split = &mut self.splits[index];
+        let before = split.position.clone();
         let position = &mut split.position;
         split.path.clone_from(&found.path);
         split.found = Some(found.stat);
@@ -273,12 +344,10 @@ impl TextFileReader {
         if is_replaced && split.finished && !has_grown && !is_resumed {
             let is_same =
                 |known| text_before(&found.path, position.offset).is_some_and(|text| text.checksum == known);
-            if !position.checksum.is_some_and(is_same) {
-                let what =
-                    "objects that were replaced by one with the same size and end, and are not read again";
-                self.context
-                    .warnings
-                    .report(what, 1, || found.path.display().to_string());
+            // Releases before 0.5.0 stored no checksum, and then nothing shows an edit.
+            if !position.checksum.is_none_or(is_same) {
+                self.losses
+                    .block(&split.id, &found.path, &before, FileChange::Edited)?;
             }
             position.mtime_ns = found.stat.mtime_ns;
         }
@@ -287,25 +356,16 @@ impl TextFileReader {
         }
         let is_mid_line = position.mid_line && !is_resumed;
         if !self.claim(index)? {
-            let what = "files whose only line was read before its line end arrived, and which another subtask reads again";
-            let example = || {
-                format!(
-                    "{}: its first row may count twice; append whole lines",
-                    found.path.display()
-                )
+            // Another subtask reads the file from its beginning.
+            return match is_mid_line {
+                true => block_at_continued_line(&self.context, &found.path, &before),
+                false => Ok(()),
             };
-            self.context
-                .warnings
-                .report(what, u64::from(is_mid_line), example);
-            return Ok(());
         }
         let split = &mut self.splits[index];
         if is_mid_line && split.skip_rest_of_line(&*self.format)? {
-            return Err(ConnectorError::data(format!(
-                "{}: the line was read without its line break after a minute without a change, and has been continued since, so \
-                 its row is truncated; correct that row in the output, and remove the added text up to the line break from the file",
-                split.location(split.position.line.saturating_sub(1))
-            )));
+            block_at_continued_line(&self.context, &found.path, &before)?;
+            split.has_pausing_writer = true;
         }
         // Some writers begin each record with the line end of the one before.
         split.has_pausing_writer |= has_grown && !is_mid_line;
@@ -392,9 +452,11 @@ impl TextFileReader {
         let is_coded = position.tail.is_none();
         let is_replaced = replacement.is_some();
         let is_object = split.path.is_immutable();
-        let begins_alike = is_replaced
-            && !is_object
-            && first_line(&split.path, &*self.format, &*self.decoder)? == position.first_line();
+        let new_line = match is_replaced && !is_object {
+            true => Some(self.first_line_of(&split.path)?),
+            false => None,
+        };
+        let begins_alike = new_line.is_some_and(|line| line.complete == position.first_line());
         if is_coded && begins_alike {
             return Err(ConnectorError::data(format!(
                 "file '{}' was changed after it had been read to its end ({} bytes): files that are compressed or in UTF-16 must \
@@ -403,26 +465,23 @@ impl TextFileReader {
                 position.size,
             )));
         }
-        if !split.finished && (is_coded || !position.has_read_all()) {
-            if is_replaced {
-                let example = || {
-                    let lost = position.size.saturating_sub(position.offset);
-                    format!(
-                        "{}: {lost} bytes after byte {}",
-                        split.path.display(),
-                        position.offset
-                    )
-                };
-                let what = "files that were replaced before they were read to their end";
-                self.context.warnings.report(what, 1, example);
-            } else if split.path.was_removed(position.mtime_ns) {
-                report_removed(&self.context, &split.path, &position.location());
-            } else {
-                return Err(self.missing(split.name(), position));
-            }
-        } else if replacement.is_some_and(|stat| stat.size > 0) && (is_object || begins_alike) {
-            // Elsewhere a name is used again for other rows, as by a log that is emptied.
-            report_read_again(&self.context, &split.path);
+        let has_content = replacement.is_some_and(|stat| stat.size > 0);
+        let has_rest = !split.finished && (is_coded || !position.has_read_all());
+        if is_object && !self.table.wanted(&split.path) {
+            // An update has changed the pattern, and listings leave the object out.
+        } else if has_rest && !is_replaced && !split.path.was_removed(position.mtime_ns) {
+            return Err(self.missing(split.name(), position));
+        } else if has_rest || split.has_unfinished_line() {
+            let place = position.location();
+            let change = match has_content {
+                true => FileChange::Replaced(&place),
+                false => FileChange::Removed(&place),
+            };
+            self.block(split, change)?;
+        } else if has_content && (is_object || (begins_alike && new_line.is_some_and(|line| !line.is_header)))
+        {
+            // Elsewhere a name is used again for other rows, as by a log that is rotated.
+            self.block(split, FileChange::ReplacedAfterItsEnd)?;
         }
         self.splits[index].position.is_gone = true;
         self.end_split(index);
@@ -477,6 +536,8 @@ impl TextFileReader {
             let position = FilePosition {
                 identity: Some(identity),
                 checksum: Some(0),
+                size: found.stat.size,
+                mtime_ns: found.stat.mtime_ns,
                 ..FilePosition::default()
             };
             self.push(id, found.path, position, false).is_copy = is_copy;

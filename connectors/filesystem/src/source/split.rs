@@ -1,12 +1,14 @@
 //! One split of a text file: its position, and whether it is finished. Knows no other split.
 
 use super::file::{FileStat, SourcePath};
+use super::fingerprint::bytes_before;
 use super::header::head;
 use super::line_locator::LineLocator;
 use super::position::{FilePosition, FileSegment, PendingSegments};
 use super::segment_boundary::first_record;
 use super::segments::{file_of, id_of, stem_of};
 use super::stream::{TextStream, line_ends_of};
+use super::writer::WriterState;
 use crate::io_error;
 use holdfast_dataflow::connector::{ConnectorError, SplitState};
 use holdfast_formats::{Consumed, FileLayout, LineEnds, TextCodec, TextDecoder};
@@ -14,11 +16,13 @@ use std::cell::Cell;
 use std::sync::Arc;
 use std::time::Duration;
 
-/// How long a monitored file must be unchanged before its last line is read without a line end: a minute, or so many
-/// intervals if that is longer. Programs that buffer their output leave half a line behind whenever they pause, so the last
-/// line of a file with such a writer waits for its line end.
+/// How long event time waits for the rest of a last line: a minute, or so many intervals if that is longer. The line is never
+/// read because of that, but only if its writer has finished. A writer that has merely closed the file has this time to open it
+/// again.
 const LAST_LINE_WAIT: Duration = Duration::from_secs(60);
 const LAST_LINE_INTERVALS: u32 = 10;
+/// So much text without a line feed shows that carriage returns end the lines; see [`TextCodec::line_ends`].
+const FIRST_LINE_BYTES_MAX: u64 = 64 << 10;
 
 /// A file that is read, or the segments of one that this subtask reads in turn. Of a monitored file the newest split.
 pub(super) struct FileSplit {
@@ -46,7 +50,7 @@ pub(super) struct FileSplit {
     pub(super) is_dropped: bool,
     /// Monitored files: what the file looked like when it was last opened, and since when.
     seen: Option<(FileStat, u64)>,
-    /// Monitored files: what the file looked like when the split ended before a bad last line without a line end.
+    /// Monitored files: what the file looked like when the split ended before a last line without a line end.
     with_unfinished_line: Option<FileStat>,
     /// Monitored files: it was closed before its end, or not opened by this reader yet.
     pub(super) is_interrupted: bool,
@@ -54,8 +58,10 @@ pub(super) struct FileSplit {
     unchanged: bool,
     /// Monitored files: its writer has continued after a pause, so it may also pause within a line.
     pub(super) has_pausing_writer: bool,
-    /// Nothing will be appended, so the last line needs no line end.
+    /// The split ends with the file's last byte, or before its last line if that [needs a line end](Self::needs_line_end).
     complete: bool,
+    /// Monitored files: see [`WriterState::has_finished`].
+    has_finished_writer: bool,
     locator: Option<Arc<LineLocator>>,
     /// See [`first_record`].
     needs_long_look: Cell<bool>,
@@ -89,6 +95,7 @@ impl FileSplit {
             unchanged: complete,
             has_pausing_writer: false,
             complete,
+            has_finished_writer: complete,
             locator: None,
             needs_long_look: Cell::new(false),
         }
@@ -174,12 +181,55 @@ impl FileSplit {
             return false;
         }
         let wait = LAST_LINE_WAIT.max(interval.saturating_mul(LAST_LINE_INTERVALS));
-        self.complete = quiet_ms >= nonzero_millis(wait);
+        let may_have_last_line = self.unchanged && self.position.offset < stat.size;
+        let writer = match self.path.may_grow() {
+            true if may_have_last_line => WriterState::of(&self.path),
+            true => WriterState::Unknown,
+            false => WriterState::Published,
+        };
+        self.has_finished_writer = writer.has_finished();
+        self.complete = writer == WriterState::Published || quiet_ms >= nonzero_millis(wait);
         // Of an unchanged file everything was read but a line without its end. That may still become a row, which would be
         // late if the split were finished: event time waits for it, and no longer than this.
         let is_interrupted = std::mem::take(&mut self.is_interrupted);
-        let half_a_line = self.unchanged && !is_interrupted && self.position.offset < stat.size;
-        self.complete || !half_a_line
+        self.complete || is_interrupted || !may_have_last_line
+    }
+
+    /// Whether the last line of a growing file may be the beginning of a longer one, however long the file is unchanged.
+    pub(super) fn needs_line_end(&self) -> bool {
+        self.has_pausing_writer || !self.has_finished_writer
+    }
+
+    /// Whether the only carriage return of a growing file may turn out to be part of its first line.
+    pub(super) fn has_undecided_line_ends(&self, size: u64) -> Result<bool, ConnectorError> {
+        let is_final = self.complete && !self.needs_line_end();
+        if is_final || self.line_ends != LineEnds::CarriageReturn || self.position.offset > 0 {
+            return Ok(false);
+        }
+        let end = bytes_before(&self.path, size)?;
+        let has_one_within =
+            |end: Vec<u8>| memchr::memchr_iter(b'\r', &end).count() < 2 && !end.ends_with(b"\r");
+        Ok(size < FIRST_LINE_BYTES_MAX && end.is_some_and(has_one_within))
+    }
+
+    /// Whether event time has waited long enough for the last line.
+    pub(super) fn is_complete(&self) -> bool {
+        self.complete
+    }
+
+    /// A monitored file had nothing to read. If it is removed now, as after an aborted upload, no row is missing.
+    pub(super) fn note_no_rows(&mut self) {
+        if self.position.offset == 0 {
+            self.position.size = 0;
+        }
+    }
+
+    /// Whether the split has ended before a last line without a line end.
+    pub(super) fn has_unfinished_line(&self) -> bool {
+        self.finished
+            && self
+                .with_unfinished_line
+                .is_some_and(|stat| stat.size > self.position.offset)
     }
 
     /// Whether an interval has passed since the file was opened, so that opening it again can show that it is at its end.
@@ -260,6 +310,7 @@ impl FileSplit {
         self.id = format!("{}//{}", stem_of(&self.id), self.position.offset);
         self.number = number;
         self.finished = false;
+        self.with_unfinished_line = None;
     }
 
     /// For messages: a line of the file, by its number as the decoder has it.

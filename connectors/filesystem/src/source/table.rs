@@ -59,6 +59,8 @@ pub(super) struct FileTable {
     /// The restored splits in pruned partitions that this reader carries from checkpoint to checkpoint.
     pruned: Vec<SplitState>,
     pub(super) snapshot_risk: SnapshotRisk,
+    /// The table's name in the script.
+    pub(super) sql_name: String,
 }
 
 #[derive(Clone)]
@@ -114,6 +116,7 @@ impl FileSource {
                 pruner: pruner.map(Arc::new),
                 pruned: Vec::new(),
                 snapshot_risk: SnapshotRisk::of(table),
+                sql_name: table.name.clone(),
             },
             location,
             format,
@@ -170,16 +173,11 @@ impl FileSource {
             }
             return Ok(Box::new(reader));
         }
-        if let Some(warnings) = warnings {
-            for path in objects.empty_open_files()? {
-                let what = "files that a writer still has open, and that are read as empty";
-                warnings.report(what, 1, || {
-                    format!(
-                        "{}: start the job after the file is closed, or set 'source.monitor-interval'",
-                        path.display()
-                    )
-                });
-            }
+        if is_first_start && let Some(path) = objects.empty_open_files()?.into_iter().min() {
+            return Err(ConnectorError::io(format!(
+                "cannot read '{}': a writer still has it open; close it, or set 'source.monitor-interval'",
+                path.display()
+            )));
         }
         if is_first_start && is_glob {
             return Err(unexpanded_wildcard(&table.root));
@@ -498,7 +496,18 @@ impl FileTable {
         Ok(is_kept)
     }
 
-    fn wanted(&self, path: &Path) -> bool {
+    /// Whether an object with this key below the root belongs to the table. A key that ends in a slash marks a directory.
+    pub(super) fn would_read(&self, key: &str) -> bool {
+        let mut parts = key
+            .split('/')
+            .filter(|part| !matches!(*part, "" | "." | ".."))
+            .enumerate();
+        let is_hidden = parts.any(|(depth, part)| self.partitioning.is_hidden(part, depth));
+        !is_hidden && !key.ends_with('/') && self.wanted(Path::new(&format!("{}/{key}", self.root.display())))
+    }
+
+    /// Whether the table's pattern selects a file.
+    pub(super) fn wanted(&self, path: &Path) -> bool {
         self.pattern
             .as_ref()
             .is_none_or(|p| p.is_match(&path.to_string_lossy()))

@@ -15,6 +15,7 @@ use super::changelog_order::sort_files;
 use super::file::{FileStat, SourcePath};
 use super::fingerprint::first_line;
 use super::header::{failure, preamble, report_warning};
+use super::losses::{FileLosses, block_at_continued_line};
 use super::objects::Prefetch;
 use super::parking::{OpenSplit, ParkingStep, SplitParking};
 use super::position::{FileIdentity, FilePosition};
@@ -22,7 +23,7 @@ use super::scan_schedule::ScanSchedule;
 use super::split::FileSplit;
 use super::stream::TextStream;
 use super::table::{FileListing, FileTable};
-use holdfast_base::snapshot_rows::SnapshotWarning;
+use holdfast_base::snapshot_rows::{SnapshotWarning, repeated_snapshot_loss};
 use holdfast_common::limits::{SOURCE_FILES_OPEN_MAX, SOURCE_POLL_BYTES_MAX};
 use holdfast_dataflow::connector::{
     ConnectorError, ConnectorErrorKind, SnapshotChanges, SourceBatch, SourceContext, SourcePoll,
@@ -59,6 +60,9 @@ pub(super) struct TextFileReader {
     pub(super) is_one_file: bool,
     /// Files of a monitored directory that other subtasks read, as they were when that was decided.
     pub(super) others: BTreeMap<String, FileStat>,
+    pub(super) losses: FileLosses,
+    /// Until the first scan: the files that the checkpoint knows to have rows, of which none was read.
+    pub(super) restored_unread: Vec<FileSplit>,
     /// The splits were not listed yet: those of the checkpoint must be listed before others replace them.
     pub(super) is_starting: bool,
     /// The indexes of the splits that are not finished, at rest or parked, in the order in which they are read.
@@ -104,6 +108,8 @@ impl TextFileReader {
         let mut reader = Self {
             is_one_file: table.is_one_file(&restored)?,
             snapshot_warning: table.snapshot_risk.warning(&context, !restored.is_empty()),
+            losses: FileLosses::new(&table, &context, &restored)?,
+            restored_unread: Vec::new(),
             format,
             table,
             context,
@@ -288,23 +294,35 @@ impl TextFileReader {
         let (mut stream, stat) = opened?;
         let now_ms = self.scans.now_ms();
         if !split.observe(&stream, stat, self.started_ms.unwrap_or(now_ms), now_ms, interval) {
+            if stream.is_plain() {
+                split.note_no_rows();
+            }
             self.unqueue(index);
             return Ok(false);
         }
         // Only now is it known whether the file is complete.
         split.find_line_ends(&*self.format)?;
+        if stream.is_plain() && split.has_undecided_line_ends(stat.size)? {
+            split.note_no_rows();
+            split.position.identity = Some(FileIdentity {
+                first_line: 0,
+                object: stat.object,
+            });
+            match split.is_complete() {
+                true => {
+                    let reason = needs_line_break(split);
+                    self.hold_last_line(index, reason);
+                }
+                false => self.unqueue(index),
+            }
+            return Ok(false);
+        }
         if split.line_ends == LineEnds::LineFeed
             && stream.follows_return()
             && split.position.first_line().is_some()
             && first_line(&split.path, &*self.format, &*self.decoder)? != split.position.first_line()
         {
-            let what = "files whose first line was split at carriage returns before its line feed arrived";
-            self.context.warnings.report(what, 1, || {
-                format!(
-                    "{}: its first rows are wrong, and another subtask may read it again; write whole lines",
-                    split.path.display()
-                )
-            });
+            block_at_continued_line(&self.context, &split.path, &split.position)?;
         }
         stream.set_line_ends(split.line_ends);
         stream.allow_shrinking();
@@ -332,8 +350,9 @@ impl TextFileReader {
         let (mut work, mut rejected) = (0, 0);
         // The writer may only have paused within the last line. So that line is decoded by itself, and waits if it is bad.
         let may_continue = self.table.monitor.is_some() && split.path.may_grow() && stream.is_plain();
-        let may_wait = may_continue && !self.context.rejections.has_dead_letter_table();
-        let needs_line_end = may_continue && split.has_pausing_writer && !self.format.has_delimited_records();
+        let may_wait =
+            may_continue && (split.needs_line_end() || !self.context.rejections.has_dead_letter_table());
+        let needs_line_end = may_continue && split.needs_line_end() && !self.format.has_delimited_records();
         let mut is_at_last_line = false;
         loop {
             let is_complete = split.ends_with(stream);
@@ -344,7 +363,7 @@ impl TextFileReader {
                     &mut *self.decoder,
                     stream,
                     split,
-                    is_complete,
+                    is_complete && !needs_line_end,
                     &self.context.warnings,
                 ) {
                     Err(error)
@@ -417,10 +436,7 @@ impl TextFileReader {
                 }
                 is_at_last_line = decoded.bytes == 0;
                 if is_at_last_line && needs_line_end {
-                    return Ok(ReadProgress::UnfinishedLine(format!(
-                        "{}: the file's writer has paused before, so the line may be incomplete; end it with a line break",
-                        split.location(split.position.line)
-                    )));
+                    return Ok(ReadProgress::UnfinishedLine(needs_line_break(split)));
                 }
                 continue;
             }
@@ -452,6 +468,16 @@ impl TextFileReader {
         let lines = self.decoder.take_lines();
         let (rows, skipped) = self.decoder.flush()?;
         self.context.bad_records.fetch_add(skipped, Ordering::Relaxed);
+        if let Some(line) = self.decoder.take_repeated_snapshot() {
+            let origin = self.splits[index].location(line);
+            self.context
+                .warnings
+                .block_unless_accepted(&repeated_snapshot_loss(&origin, &origin))?;
+        }
+        for loss in self.decoder.take_losses() {
+            let origin = self.splits[index].location(loss.line);
+            loss.block_unless_accepted(&self.table.sql_name, &origin, &self.context)?;
+        }
         for warning in self.decoder.take_warnings() {
             report_warning(&self.context.warnings, &self.splits[index], warning);
         }
@@ -502,11 +528,26 @@ impl TextFileReader {
         }
     }
 
+    /// Ends a split before a last line without a line end, so that event time does not wait for the line any longer.
+    fn hold_last_line(&mut self, index: usize, reason: String) {
+        let what = "last lines without a line end, which wait until their files change";
+        self.context.warnings.report(what, 1, || reason);
+        self.finish(index);
+        self.splits[index].wait_for_change();
+    }
+
     /// A monitored file has no more for now, or a file is parked.
     fn rest(&mut self, index: usize) {
         self.close(index);
         self.unqueue(index);
     }
+}
+
+fn needs_line_break(split: &FileSplit) -> String {
+    format!(
+        "{}: the file's writer may not have finished, so the line may be incomplete; end it with a line break",
+        split.location(split.position.line)
+    )
 }
 
 /// Moves past a record that the dead-letter table takes, and past the rows before it. Returns how many bytes that were.
@@ -612,6 +653,13 @@ impl TextFileReader {
             step => step?,
         };
         let rows = self.rows(index)?;
+        if matches!(step, ReadProgress::Idle) && self.table.monitor.is_some() {
+            self.splits[index].note_no_rows();
+        }
+        let size = self.splits[index].position.size;
+        let has_shrunk = (self.open.get(&index)).is_some_and(|stream| {
+            stream.is_plain() && stream.offset() + (stream.window().len() as u64) < size
+        });
         match (step, self.table.monitor) {
             (ReadProgress::More, _) => {}
             (ReadProgress::Truncate, _) => return Ok(SourcePoll::Marker(SnapshotMarker::Truncate)),
@@ -623,13 +671,9 @@ impl TextFileReader {
                 self.close(index);
             }
             (ReadProgress::Idle, Some(_)) => self.rest(index),
-            (ReadProgress::UnfinishedLine(reason), _) => {
-                let what = "last lines without a line end, which wait until their files change";
-                self.context.warnings.report(what, 1, || reason);
-                // Event time does not wait for the line any longer.
-                self.finish(index);
-                self.splits[index].wait_for_change();
-            }
+            // The next scan says what became of the rest.
+            (ReadProgress::Finished, Some(_)) if has_shrunk => self.rest(index),
+            (ReadProgress::UnfinishedLine(reason), _) => self.hold_last_line(index, reason),
             (ReadProgress::Finished | ReadProgress::Idle, _) => {
                 self.finish(index);
                 // Its next segment gets a position at once: by that a checkpoint notices if the earlier ones have moved.

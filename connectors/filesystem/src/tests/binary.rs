@@ -152,6 +152,33 @@ fn a_watched_file_is_read_once_however_it_arrives_and_is_renamed() {
 }
 
 #[test]
+fn watched_files_that_are_removed_or_replaced_before_their_ends_need_one_acceptance() {
+    for format in FORMATS {
+        let (dir, mut harness) = (tempfile::tempdir().unwrap(), SourceHarness::new());
+        let source = source(
+            dir.path(),
+            &[("format", format), ("source.monitor-interval", "1 s")],
+        );
+        for (name, ids) in [("a", 0..30), ("b", 30..40), ("c", 40..50)] {
+            std::fs::write(dir.path().join(name), file_of(format, ids)).unwrap();
+        }
+        let mut reader = harness.open(&source, (0, 1), &[]).unwrap();
+        reader.poll(3).unwrap();
+        let states = reader.snapshot().unwrap();
+        std::fs::write(dir.path().join(".new"), file_of(format, 50..60)).unwrap();
+        std::fs::rename(dir.path().join(".new"), dir.path().join("a")).unwrap();
+        std::fs::remove_file(dir.path().join("b")).unwrap();
+        std::fs::rename(dir.path().join("c"), dir.path().join("d")).unwrap();
+        harness.accept(&harness.error_of(&source, &states));
+        let mut reader = harness.open(&source, (0, 1), &states).unwrap();
+        assert_eq!(ids(&mut *reader), Vec::from_iter(40..60), "{format}");
+        harness.pass_ms(1000);
+        assert_eq!(ids(&mut *reader), [0; 0]);
+        assert_eq!(harness.warnings.list()[0].count, 2);
+    }
+}
+
+#[test]
 fn files_that_are_cut_off_foreign_or_changed_are_named() {
     for format in FORMATS {
         let dir = tempfile::tempdir().unwrap();

@@ -219,11 +219,11 @@ fn a_watched_directory_takes_new_and_growing_files() {
 }
 
 #[test]
-fn a_line_that_continues_after_it_was_read_blocks_until_its_rest_is_removed() {
+fn a_line_that_continues_after_it_was_read_blocks_until_its_rest_is_removed_or_accepted() {
     let dir = TempDir::new().unwrap();
     let file = dir.path().join("a.csv");
     append(&file, "1,x\n2,x");
-    let harness = SourceHarness::new();
+    let mut harness = SourceHarness::new();
     let source = source(dir.path(), &[("source.monitor-interval", "1 s")]);
     let read = |states: &[_], seconds: u32| {
         let mut reader = harness.open(&source, (0, 1), states)?;
@@ -241,6 +241,9 @@ fn a_line_that_continues_after_it_was_read_blocks_until_its_rest_is_removed() {
     assert!(error.message.contains("its row is truncated"), "{error}");
     std::fs::write(&file, "1,x\n2,x\n3,x\n").unwrap();
     assert_eq!(read(&states, 3).unwrap().0, [3]);
+    std::fs::write(&file, "1,x\n2,xyz\n3,x\n").unwrap();
+    harness.accept(&error);
+    assert_eq!(ids(&mut *harness.open(&source, (0, 1), &states).unwrap()), [3]);
 }
 
 #[test]

@@ -180,7 +180,7 @@ fn a_job_goes_on_once_the_line_is_fixed_or_the_file_is_emptied() {
     for is_compressed in [false, true] {
         for options in [&[][..], &[WATCHED]] {
             let dir = TempDir::new().unwrap();
-            let (path, harness, source) = (
+            let (path, mut harness, source) = (
                 dir.path().join("f"),
                 SourceHarness::new(),
                 source(dir.path(), options),
@@ -194,6 +194,7 @@ fn a_job_goes_on_once_the_line_is_fixed_or_the_file_is_emptied() {
             );
             assert_eq!(harness.warnings.list(), []);
             std::fs::write(&path, "").unwrap();
+            harness.accept(&harness.error_of(&source, &states));
             assert_eq!(resume(&harness, &source, &states).0, [0; 0]);
             assert_eq!(harness.warnings.list().len(), 1);
         }
@@ -204,7 +205,7 @@ fn a_job_goes_on_once_the_line_is_fixed_or_the_file_is_emptied() {
 fn a_watched_file_may_be_removed_and_is_read_on_if_it_returns() {
     for is_compressed in [false, true] {
         let dir = TempDir::new().unwrap();
-        let (path, harness, source) = (
+        let (path, mut harness, source) = (
             dir.path().join("f"),
             SourceHarness::new(),
             source(dir.path(), &[WATCHED]),
@@ -212,6 +213,7 @@ fn a_watched_file_may_be_removed_and_is_read_on_if_it_returns() {
         save(&path, &with_line("x,a"), is_compressed);
         let states = fail(&harness, &source);
         std::fs::remove_file(&path).unwrap();
+        harness.accept(&harness.error_of(&source, &states));
         let (read, removed) = resume(&harness, &source, &states);
         assert_eq!(read, [0; 0]);
         assert!(harness.warnings.list()[0].to_string().contains("removed"));

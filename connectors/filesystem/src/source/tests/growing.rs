@@ -6,6 +6,7 @@ use crate::source::FileSource;
 use arrow::array::AsArray as _;
 use arrow::datatypes::Int64Type;
 use holdfast_dataflow::connector::{SourcePoll, SourceReader, SplitDemand, SplitState};
+use std::io::Write as _;
 use std::path::PathBuf;
 use tempfile::TempDir;
 
@@ -276,6 +277,46 @@ fn a_partial_line_is_read_only_after_the_file_stops_changing() {
     assert_eq!(ids(&mut *reader), [17]);
     assert_eq!(log.read(&mut *reader, 59), (vec![], vec![]));
     assert_eq!(log.read(&mut *reader, 2), (vec![18], vec!["a.csv".into()]));
+}
+
+#[test]
+fn half_a_line_waits_for_as_long_as_its_writer_has_the_file_open() {
+    for (before, rows) in [("1,x\n", vec![1]), ("", vec![])] {
+        let log = Log::new(before);
+        let mut writer = std::fs::File::options().append(true).open(&log.path).unwrap();
+        writer.write_all(b"2,").unwrap();
+        let mut reader = log.open(&[]);
+        assert_eq!(log.read(&mut *reader, 30).0, rows);
+        for _ in 0..2 {
+            reader = log.open(&reader.snapshot().unwrap());
+            assert_eq!(log.read(&mut *reader, 200).0, [0; 0]);
+        }
+        writer.write_all(b"x\n3,x\n").unwrap();
+        assert_eq!(log.read(&mut *reader, 3).0, [2, 3]);
+    }
+}
+
+#[test]
+fn a_restart_remembers_that_a_file_has_grown_after_a_pause() {
+    let log = Log::new("1,x\n");
+    let mut reader = log.open(&[]);
+    assert_eq!(log.read(&mut *reader, 3).0, [1]);
+    append(&log.path, "2,x\n3,");
+    assert_eq!(log.read(&mut *reader, 3).0, [2]);
+    let mut reader = log.open(&reader.snapshot().unwrap());
+    assert_eq!(log.read(&mut *reader, 100).0, [0; 0]);
+}
+
+#[test]
+fn a_file_that_is_moved_in_whole_gives_its_last_row_at_once() {
+    let log = Log::new("");
+    let hidden = log.path.with_file_name(".b.csv");
+    append(&hidden, "1,x\n2,x");
+    // The rename may fall into the same tick of the file system's clock as the write.
+    let written = std::fs::File::open(&hidden).unwrap();
+    written.set_modified(std::time::UNIX_EPOCH).unwrap();
+    std::fs::rename(&hidden, log.path.with_file_name("b.csv")).unwrap();
+    assert_eq!(log.read(&mut *log.open(&[]), 2).0, [1, 2]);
 }
 
 #[test]

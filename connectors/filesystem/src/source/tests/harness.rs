@@ -8,6 +8,7 @@ use flate2::Compression;
 use flate2::write::GzEncoder;
 use holdfast_base::testing::test_table;
 use holdfast_common::clock::Clock;
+use holdfast_common::loss::LossId;
 use holdfast_dataflow::connector::{
     ConnectorError, Source, SourceContext, SourcePoll, SourceReader, SplitDemand, SplitState,
 };
@@ -123,6 +124,32 @@ impl SourceHarness {
             rejections: Arc::new(Rejections::new(policy)),
             ..Self::new()
         }
+    }
+
+    /// Readers that are opened from now on go past the loss that an error names, and no other.
+    pub(crate) fn accept(&mut self, error: &ConnectorError) {
+        let loss = LossId::named_in(&error.to_string()).unwrap_or_else(|| panic!("no loss: {error}"));
+        self.warnings = Arc::new(Warnings::accepting([loss].into()));
+    }
+
+    /// The error with which a new reader stops within some intervals.
+    pub(crate) fn error_of(&self, source: &FileSource, restored: &[SplitState]) -> ConnectorError {
+        match self.open(source, (0, 1), restored) {
+            Ok(mut reader) => self.next_error(&mut *reader),
+            Err(error) => error,
+        }
+    }
+
+    /// The error with which a reader stops within some intervals, and before any row.
+    pub(crate) fn next_error(&self, reader: &mut dyn SourceReader) -> ConnectorError {
+        for _ in 0..3 {
+            self.pass_ms(1_000);
+            match drain(reader, 100) {
+                Ok((ids, _)) => assert_eq!(ids, [0; 0]),
+                Err(error) => return error,
+            }
+        }
+        panic!("the reader does not stop");
     }
 
     /// Takes the dead letters: origins without their directory, and records. Sorted.

@@ -169,18 +169,34 @@ fn a_growing_file_is_read_once_whatever_follows_its_first_carriage_return() {
 }
 
 #[test]
-fn a_first_line_that_was_split_before_its_line_feed_is_reported() {
+fn an_unfinished_first_line_is_not_split_at_its_carriage_returns() {
+    for (rest, subtasks, wanted) in [("b\n", 1, &[1][..]), ("b\n", 3, &[1]), (",b\r", 3, &[1, 2])] {
+        let (dir, harness) = (TempDir::new().unwrap(), SourceHarness::new());
+        let (path, source) = (dir.path().join("a.csv"), source(dir.path(), &[WATCHED]));
+        append(&path, "1,a\r2");
+        let open = |subtask| harness.open(&source, (subtask, subtasks), &[]).unwrap();
+        let mut readers: Vec<_> = (0..subtasks).map(open).collect();
+        let mut read = || {
+            harness.pass_ms(1000);
+            Vec::from_iter(readers.iter_mut().flat_map(|reader| ids(&mut **reader)))
+        };
+        assert_eq!([read(), read()].concat(), [0; 0]);
+        append(&path, rest);
+        assert_eq!([read(), read()].concat(), wanted);
+        assert_eq!(harness.warnings.list(), []);
+    }
+}
+
+#[test]
+fn a_first_line_that_was_split_before_its_line_feed_blocks() {
     let (dir, harness) = (TempDir::new().unwrap(), SourceHarness::new());
     let path = dir.path().join("a.csv");
-    append(&path, "1,a\r2,");
+    append(&path, "1,a\r2,b\r");
     let mut reader = harness
         .open(&source(dir.path(), &[WATCHED]), (0, 1), &[])
         .unwrap();
-    assert_eq!(ids(&mut *reader), [1]);
-    assert_eq!(harness.warnings.list(), []);
-    append(&path, "b\n");
-    harness.pass_ms(1000);
-    assert_eq!(ids(&mut *reader), [2]);
-    let warning = harness.warnings.list().remove(0);
-    assert!(warning.what.contains("split at carriage returns"), "{warning}");
+    assert_eq!(ids(&mut *reader), [1, 2]);
+    append(&path, "c\n");
+    let error = harness.next_error(&mut *reader);
+    assert!(error.message.contains("its row is truncated"), "{error}");
 }

@@ -8,6 +8,7 @@ mod growing;
 pub(crate) mod harness;
 mod headers;
 mod line_ends;
+mod losses;
 mod malformed;
 mod objects;
 mod parking;

@@ -358,29 +358,29 @@ fn an_object_that_is_replaced_while_it_is_read_is_never_mixed_with_its_successor
 }
 
 #[test]
-fn a_monitored_object_that_is_replaced_while_it_is_read_is_reported_and_read_anew() {
-    let (bucket, harness) = (
+fn a_monitored_object_that_is_replaced_while_it_is_read_blocks_and_is_then_read_anew() {
+    let (bucket, mut harness) = (
         TestBucket::at("memory://replaced-monitored/in"),
         SourceHarness::new(),
     );
-    let mut reader = begun(&bucket, &harness, &bucket.source(&[MONITORED]));
+    let source = bucket.source(&[MONITORED]);
+    let mut reader = begun(&bucket, &harness, &source);
+    let states = reader.snapshot().unwrap();
     bucket.put("a", lines(100_000..150_000));
     bucket.hold_from(u64::MAX);
     let (first, _) = drain(&mut *reader, 8192).unwrap();
     // The whole lines of the first 256 KiB.
     assert!(first.into_iter().eq(10..6553));
-    harness.pass_ms(1000);
+    let error = harness.next_error(&mut *reader);
+    assert!(error.message.contains("was replaced when"), "{error}");
+    harness.accept(&error);
+    let mut reader = harness.open(&source, (0, 1), &states).unwrap();
     assert!(
         drain(&mut *reader, 8192)
             .unwrap()
             .0
             .into_iter()
             .eq(100_000..150_000)
-    );
-    let warning = harness.warnings.list().remove(0);
-    assert_eq!(
-        warning.what,
-        "files that were replaced before they were read to their end"
     );
 }
 
@@ -403,36 +403,37 @@ fn a_failed_request_is_not_taken_for_corrupt_content() {
 
 #[test]
 fn monitored_objects_are_read_at_once_by_one_subtask_and_known_by_their_version() {
-    let (bucket, harness) = (
+    let (bucket, mut harness) = (
         TestBucket::at("memory://monitored-objects/in"),
         SourceHarness::new(),
     );
     let source = bucket.source(&[MONITORED]);
-    let mut states = Vec::new();
-    let mut scan = || {
-        let (mut read, restored) = (Vec::new(), std::mem::take(&mut states));
+    let states = std::cell::RefCell::new(Vec::new());
+    let scan = |harness: &SourceHarness| {
+        let (mut read, restored) = (Vec::new(), states.take());
         for subtask in 0..2 {
             let mut reader = harness.open(&source, (subtask, 2), &restored).unwrap();
             read.extend(ids(&mut *reader));
-            states.extend(reader.snapshot().unwrap());
+            states.borrow_mut().extend(reader.snapshot().unwrap());
         }
         read.sort_unstable();
         read
     };
     let stored = |text| gzip(text, flate2::Compression::none());
-    assert!(scan().is_empty());
+    assert!(scan(&harness).is_empty());
     bucket.put("day=1/part-0", "1,no line end");
     bucket.put("day=2/part-0", "2,a\n");
     bucket.put("b.gz", stored("3,a\n"));
-    assert_eq!(scan(), [1, 2, 3]);
-    assert!(scan().is_empty());
+    assert_eq!(scan(&harness), [1, 2, 3]);
+    assert!(scan(&harness).is_empty());
     assert_eq!(bucket.reads().len(), 3);
     // Other content of the same size, more content, and a deletion.
     bucket.put("b.gz", stored("4,a\n"));
     bucket.put("day=2/part-0", "2,a\n5,a\n");
     bucket.delete("day=1/part-0");
-    assert_eq!(scan(), [4, 5]);
-    assert!(scan().is_empty());
+    harness.accept(&harness.error_of(&source, &states.borrow()));
+    assert_eq!(scan(&harness), [4, 5]);
+    assert!(scan(&harness).is_empty());
     let warnings = harness.warnings.list();
     assert!(
         warnings.len() == 1 && warnings[0].count == 1 && warnings[0].example.contains("in/b.gz"),
@@ -455,7 +456,7 @@ fn an_object_that_is_uploaded_again_is_read_only_as_far_as_it_differs() {
         },
     ];
     for (number, encode) in encodings.into_iter().enumerate() {
-        let (bucket, harness) = (
+        let (bucket, mut harness) = (
             TestBucket::at(&format!("memory://uploaded-again-{number}/in")),
             SourceHarness::new(),
         );
@@ -476,12 +477,13 @@ fn an_object_that_is_uploaded_again_is_read_only_as_far_as_it_differs() {
         }
         assert_eq!(upload("1,a\n2,a\n3,a\n", true), [3], "{number}");
         assert_eq!(harness.warnings.list(), []);
-        assert_eq!(upload("1,a\n7,a\n3,a\n", false), [1, 7, 3], "{number}");
-        let warning = harness.warnings.list().remove(0);
-        assert!(
-            warning.count == 1 && warning.what.contains("are read again"),
-            "{warning}"
-        );
+        let states = reader.snapshot().unwrap();
+        bucket.put("a", encode("1,a\n7,a\n3,a\n"));
+        let error = harness.next_error(&mut *reader);
+        assert!(error.message.contains("both versions"), "{error}");
+        harness.accept(&error);
+        let mut reader = harness.open(&source, (0, 1), &states).unwrap();
+        assert_eq!(during(&harness, &mut *reader, 2), [1, 7, 3], "{number}");
     }
 }
 
@@ -652,10 +654,10 @@ fn a_blob_is_read_on_while_it_grows_and_never_mixed_with_a_longer_replacement() 
 }
 
 #[test]
-fn a_file_on_hdfs_that_is_appended_to_and_renamed_is_read_once_or_reported() {
-    for (url, rows, expected, warnings) in [
-        ("memory://rolled-log/in", 10, vec![10], 0),
-        ("memory://rolled-short-log/in", 1, vec![0, 1], 1),
+fn a_file_on_hdfs_that_is_appended_to_and_renamed_is_read_once_or_blocks() {
+    for (url, rows) in [
+        ("memory://rolled-log/in", 10),
+        ("memory://rolled-short-log/in", 1),
     ] {
         let (bucket, harness) = (TestBucket::like_hdfs(url), SourceHarness::new());
         bucket.put("app.log", lines(0..rows));
@@ -663,26 +665,29 @@ fn a_file_on_hdfs_that_is_appended_to_and_renamed_is_read_once_or_reported() {
         assert_eq!(during(&harness, &mut *reader, 3), Vec::from_iter(0..rows));
         bucket.delete("app.log");
         bucket.put("2025-01-01.log", lines(0..rows + 1));
-        assert_eq!(during(&harness, &mut *reader, 3), expected);
-        assert_eq!(harness.warnings.list().len(), warnings);
+        match rows {
+            1 => assert_eq!(harness.next_error(&mut *reader).kind, ConnectorErrorKind::Loss),
+            _ => assert_eq!(during(&harness, &mut *reader, 3), [rows]),
+        }
+        assert_eq!(harness.warnings.list(), []);
     }
 }
 
 #[test]
-fn an_open_file_that_the_namenode_takes_as_empty_is_reported() {
+fn an_open_file_that_the_namenode_takes_as_empty_is_not_read_until_it_is_closed() {
     let (bucket, harness) = (
         TestBucket::like_hdfs("memory://empty-open/in"),
         SourceHarness::new(),
     );
+    let source = bucket.source(&[]);
     bucket.put("closed", "");
     bucket.put("open", "");
     bucket.watched.unclosed.send_replace("open");
-    assert!(ids(&mut *harness.open(&bucket.source(&[]), (0, 1), &[]).unwrap()).is_empty());
-    let warning = harness.warnings.list().remove(0);
-    assert!(
-        warning.count == 1 && warning.example.contains("in/open"),
-        "{warning}"
-    );
+    let error = harness.error_of(&source, &[]);
+    assert!(error.message.contains("in/open"), "{error}");
+    bucket.put("open", "1,a\n");
+    bucket.watched.unclosed.send_replace("");
+    assert_eq!(ids(&mut *harness.open(&source, (0, 1), &[]).unwrap()), [1]);
 }
 
 #[test]

@@ -79,21 +79,29 @@ fn a_union_is_read_if_one_type_holds_its_branches() {
 }
 
 #[test]
-fn a_long_that_a_union_with_double_rounds_is_reported() {
+fn a_long_that_a_union_with_double_would_round_is_refused() {
     let records = [1 << 53, (1 << 53) + 1, 1 << 60].map(|number| {
         let mut record = vec![0];
         put_number(&mut record, number);
         record
     });
+    let records = records.each_ref().map(Vec::as_slice);
+    let exact = file(r#"["long","double"]"#, &[records[0], records[2]]);
+    assert_eq!(exact.read(D::Float64).unwrap().len(), 2);
+    let error = file(r#"["long","double"]"#, &records)
+        .read(D::Float64)
+        .unwrap_err();
+    assert!(error.contains("9007199254740993 of a union"), "{error}");
+
+    // Here the table has chosen the type that rounds.
     let harness = SourceHarness::new();
-    let numbers = file(r#"["long","double"]"#, &records.each_ref().map(Vec::as_slice));
-    assert_eq!(numbers.read_in(&harness, &[("v", D::Float64)]).unwrap().len(), 3);
+    let longs = file(r#"["long","null"]"#, &records);
+    assert_eq!(longs.read_in(&harness, &[("v", D::Float64)]).unwrap().len(), 3);
     let warning = harness.warnings.list().remove(0);
     assert!(
-        warning.count == 1 && warning.what.contains("rounded"),
+        warning.count == 1 && warning.example.contains("/f: column 'v'"),
         "{warning}"
     );
-    assert!(warning.example.contains("/f: column 'v'"), "{warning}");
 }
 
 #[test]

@@ -70,7 +70,7 @@ fn dates_of_sparks_legacy_calendar_are_rebased_if_the_footer_names_it() {
 }
 
 #[test]
-fn old_timestamps_of_spark_are_rebased_and_reported_outside_utc() {
+fn old_timestamps_of_spark_are_rebased_in_utc_and_refused_elsewhere() {
     let noon = -141_704 * 86_400_000 + 43_200_000;
     let int64 = TimestampMillisecondArray::from(vec![noon, 0]).with_timezone("+00:00");
     let int96 = [2_440_588 - 141_704, 2_440_588_i32]
@@ -79,14 +79,16 @@ fn old_timestamps_of_spark_are_rebased_and_reported_outside_utc() {
     let int96 = int96.map(|(day, nanos)| [&nanos.to_le_bytes()[..], &day.to_le_bytes()].concat());
     let int96 = arrow::array::FixedSizeBinaryArray::try_from_iter(int96).unwrap();
     for values in [Arc::new(int64) as ArrayRef, Arc::new(int96)] {
-        for (zone, reported) in [("UTC", 0), ("Europe/Paris", 1)] {
-            let harness = SourceHarness::new();
+        let read = |zone| {
             let file = of_spark(values.clone(), &[("version", "2.4.8"), ("timeZone", zone)]);
-            let read = file.read_in(&harness, &[("v", D::Timestamp(TimeUnit::Millisecond, None))]);
-            assert_eq!(read.unwrap(), ["1582-01-01T12:00:00", "1970-01-01T00:00:00"]);
-            let counts = harness.warnings.list().into_iter().map(|warning| warning.count);
-            assert_eq!(counts.sum::<u64>(), reported);
-        }
+            file.read(D::Timestamp(TimeUnit::Millisecond, None))
+        };
+        assert_eq!(
+            read("UTC").unwrap(),
+            ["1582-01-01T12:00:00", "1970-01-01T00:00:00"]
+        );
+        let error = read("Europe/Paris").unwrap_err();
+        assert!(error.contains("CORRECTED"), "{error}");
     }
 }
 

@@ -1,0 +1,225 @@
+//! The losses of the file source: files that are removed or replaced while their rows matter, and lines that continue after
+//! they were read.
+//!
+//! A loss is named after its file and not after a position, because the job restarts from an earlier one.
+
+use super::file::SourcePath;
+use super::position::FilePosition;
+use super::segments::stem_of;
+use super::table::{FileListing, FileTable};
+use holdfast_dataflow::connector::{ConnectorError, SourceContext, SplitState};
+use holdfast_dataflow::loss::Loss;
+use holdfast_dataflow::warnings::Warnings;
+use std::collections::{BTreeMap, BTreeSet};
+use std::path::Path;
+use std::sync::Arc;
+
+const CHANGED_FILES: &str = "input files that were removed or replaced, so that rows are missing or repeated";
+const CONTINUED_LINES: &str = "last lines of files that were continued after they had been read";
+const SKIPPED_KEYS: &str = "listings with objects that are not read because their keys are not valid paths";
+
+/// What has happened to a file.
+#[derive(Debug, Clone, Copy)]
+pub(super) enum FileChange<'a> {
+    /// It was removed or emptied when it was read up to this place.
+    Removed(&'a str),
+    RemovedUnread,
+    /// It has other content since it was read up to this place.
+    Replaced(&'a str),
+    ReplacedAfterItsEnd,
+    /// Its size and its end are as they were, and earlier text differs.
+    Edited,
+    /// It is gone, and this new file begins with its few bytes.
+    MayContinueAs(&'a Path),
+}
+
+impl FileChange<'_> {
+    fn message(self, path: &Path) -> String {
+        let event = match self {
+            Self::Removed(place) => format!(
+                "was removed or emptied when it had been read up to {place}, so the rest of its rows is missing; put it back to \
+                 have them read"
+            ),
+            Self::RemovedUnread => {
+                "was removed before it was read, so its rows are missing; put it back to have them read".to_owned()
+            }
+            Self::Replaced(place) => format!(
+                "was replaced when it had been read up to {place}, so the rest of its rows is missing, and the new version would \
+                 be read from its beginning; put the old version back, and write new rows to a new file"
+            ),
+            Self::ReplacedAfterItsEnd => {
+                "was replaced after it had been read, so the rows of both versions would count; put the old version back, and \
+                 write new rows to a new file"
+                    .to_owned()
+            }
+            Self::Edited => {
+                "was edited after it had been read, so the output has the rows of the old version; correct them there".to_owned()
+            }
+            Self::MayContinueAs(new) => format!(
+                "is gone, and the new file '{}' begins with its rows, which would count twice if it is the same file; give \
+                 that file the old name to have only its new rows read",
+                new.display()
+            ),
+        };
+        format!("file '{}' {event}", path.display())
+    }
+}
+
+/// Blocks one reader at the changes of its monitored files.
+///
+/// One command can remove many files of several subtasks. So an acceptance covers all that the first scan after it finds.
+pub(super) struct FileLosses {
+    warnings: Arc<Warnings>,
+    root: String,
+    /// Until the first scan: the identities of the restored files, of any subtask, whose losses a user has accepted.
+    accepted: Vec<u64>,
+    is_scan_accepted: bool,
+}
+
+impl FileLosses {
+    pub(super) fn new(
+        table: &FileTable,
+        context: &SourceContext,
+        restored: &[SplitState],
+    ) -> Result<Self, ConnectorError> {
+        let mut losses = Self {
+            warnings: Arc::clone(&context.warnings),
+            root: table.root.display().to_string(),
+            accepted: Vec::new(),
+            is_scan_accepted: false,
+        };
+        for state in restored.iter().filter(|_| table.monitor.is_some()) {
+            let position = FilePosition::decode(&state.split_id, &state.position)?;
+            let loss = losses.loss(&state.split_id, &position, String::new());
+            if !position.is_gone && losses.warnings.has_accepted(&loss) {
+                losses
+                    .accepted
+                    .extend(position.identity.map(|identity| identity.object));
+            }
+        }
+        Ok(losses)
+    }
+
+    fn loss(&self, split: &str, position: &FilePosition, message: String) -> Loss {
+        let object = position.identity.map_or(0, |identity| identity.object);
+        let occurrence = format!("{}/{} {object:x}", self.root, stem_of(split));
+        Loss::new(CHANGED_FILES, &occurrence, message)
+    }
+
+    /// A file that was put back before its loss was accepted covers no others.
+    pub(super) fn begin_scan(&mut self, files: &FileListing) {
+        let is_missing = |object: u64| files.values().all(|found| found.stat.object != object);
+        self.is_scan_accepted = std::mem::take(&mut self.accepted).into_iter().any(is_missing);
+    }
+
+    /// `position` is that of the file before the change.
+    pub(super) fn block(
+        &self,
+        split: &str,
+        path: &Path,
+        position: &FilePosition,
+        change: FileChange<'_>,
+    ) -> Result<(), ConnectorError> {
+        let message = change.message(path);
+        if self.is_scan_accepted {
+            self.warnings
+                .report(CHANGED_FILES, 1, || format!("accepted: {message}"));
+            return Ok(());
+        }
+        let message =
+            format!("{message}. Accepting this also accepts the table's other files that are gone by then");
+        self.warnings
+            .block_unless_accepted(&self.loss(split, position, message))
+    }
+}
+
+/// Blocks at a file of a bounded table that was emptied when it was read up to `place`.
+pub(super) fn block_at_emptied_file(
+    context: &SourceContext,
+    path: &Path,
+    place: &str,
+) -> Result<(), ConnectorError> {
+    let message = FileChange::Removed(place).message(path);
+    let loss = Loss::new(CHANGED_FILES, &path.to_string_lossy(), message);
+    context.warnings.block_unless_accepted(&loss)
+}
+
+/// Blocks at a last line that was read up to `position` without its line break, and has more text now.
+pub(super) fn block_at_continued_line(
+    context: &SourceContext,
+    path: &Path,
+    position: &FilePosition,
+) -> Result<(), ConnectorError> {
+    let occurrence = format!("{} {} {:?}", path.display(), position.offset, position.tail);
+    let message = format!(
+        "{}, line {}: the line was read without its line break when the file was closed, and has been continued since, so its \
+         row is truncated or counts twice; correct that row in the output, and append only whole lines",
+        path.display(),
+        position.line.saturating_sub(1)
+    );
+    context
+        .warnings
+        .block_unless_accepted(&Loss::new(CONTINUED_LINES, &occurrence, message))
+}
+
+/// Blocks at the objects of a table that its listings leave out.
+pub(super) fn block_at_skipped_keys(
+    context: &SourceContext,
+    root: &Path,
+    keys: &[String],
+) -> Result<(), ConnectorError> {
+    let Some(first) = keys.first() else {
+        return Ok(());
+    };
+    let message = format!(
+        "the object '{first}' in '{}' cannot be read because its key is not a valid path, so its rows are missing; move it to \
+         another key ({} such objects in all)",
+        root.display(),
+        keys.len()
+    );
+    let occurrence = format!("{} {keys:?}", root.display());
+    context
+        .warnings
+        .block_unless_accepted(&Loss::new(SKIPPED_KEYS, &occurrence, message))
+}
+
+/// Finds the files that were renamed or compressed before their first read, when only their listing is known of them.
+pub(super) struct RenamedFiles<'a> {
+    files: &'a FileListing,
+    objects: BTreeSet<u64>,
+    /// By [`SourcePath::content_mark`].
+    by_mark: BTreeMap<i64, Vec<&'a str>>,
+}
+
+impl<'a> RenamedFiles<'a> {
+    pub(super) fn among(files: &'a FileListing) -> Self {
+        let mut by_mark = BTreeMap::<i64, Vec<&str>>::new();
+        for (name, found) in files {
+            let mark = found.path.content_mark(found.stat.size, found.stat.mtime_ns);
+            by_mark.entry(mark).or_default().push(name);
+        }
+        Self {
+            files,
+            objects: files.values().map(|found| found.stat.object).collect(),
+            by_mark,
+        }
+    }
+
+    /// Whether the file that was listed at `path` is there under another name.
+    pub(super) fn has(&self, path: &SourcePath, listed: &FilePosition) -> bool {
+        let old_name = path.file_name().unwrap_or_default().as_encoded_bytes();
+        let alike = self.by_mark.get(&path.content_mark(listed.size, listed.mtime_ns));
+        let mut alike = alike.into_iter().flatten().map(|name| &self.files[*name]);
+        let has_identity = listed
+            .identity
+            .is_some_and(|identity| self.objects.contains(&identity.object));
+        has_identity
+            || alike.any(|found| {
+                let name = found.path.file_name().unwrap_or_default().as_encoded_bytes();
+                match path.is_immutable() {
+                    true => path.has_same_tag(found.stat, listed.mtime_ns),
+                    false => name.starts_with(old_name),
+                }
+            })
+    }
+}

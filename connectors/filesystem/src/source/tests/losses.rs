@@ -1,0 +1,132 @@
+//! Monitored files that are removed or replaced while their rows matter.
+#![allow(clippy::unwrap_used)]
+
+use super::harness::{SourceHarness, append, drain, ids, source};
+use holdfast_dataflow::connector::{ConnectorErrorKind, SourcePoll, SourceReader, SplitState};
+use std::fs::{remove_file, rename};
+use tempfile::TempDir;
+
+const WATCHED: (&str, &str) = ("source.monitor-interval", "1 s");
+
+/// Reads one row, and takes a checkpoint.
+fn begin(reader: &mut dyn SourceReader) -> Vec<SplitState> {
+    while !matches!(reader.poll(1).unwrap(), SourcePoll::Batch(_)) {}
+    reader.snapshot().unwrap()
+}
+
+/// Nine files of two rows each, with the ids 0 to 17.
+fn backlog() -> TempDir {
+    let dir = TempDir::new().unwrap();
+    for n in 0..9 {
+        append(
+            &dir.path().join(format!("{n}.csv")),
+            &format!("{},x\n{},x\n", 2 * n, 2 * n + 1),
+        );
+    }
+    dir
+}
+
+#[test]
+fn one_acceptance_covers_the_files_of_one_removal_and_no_later_one() {
+    let (dir, mut harness) = (backlog(), SourceHarness::new());
+    let source = source(dir.path(), &[WATCHED]);
+    let mut reader = harness.open(&source, (0, 1), &[]).unwrap();
+    let states = begin(&mut *reader);
+    (0..8).for_each(|n| remove_file(dir.path().join(format!("{n}.csv"))).unwrap());
+    let error = harness.next_error(&mut *reader);
+    assert!(
+        error.message.contains("1.csv' was removed before it was read"),
+        "{error}"
+    );
+    harness.accept(&error);
+    let (mut read, mut after) = (Vec::new(), Vec::new());
+    for subtask in 0..3 {
+        let mut reader = harness.open(&source, (subtask, 3), &states).unwrap();
+        after.extend(reader.snapshot().unwrap());
+        read.extend(ids(&mut *reader));
+    }
+    assert_eq!(read, [16, 17]);
+    assert_eq!(harness.warnings.list()[0].count, 8);
+    remove_file(dir.path().join("8.csv")).unwrap();
+    assert_eq!(harness.error_of(&source, &after).kind, ConnectorErrorKind::Loss);
+}
+
+#[test]
+fn a_file_that_is_renamed_before_its_first_read_is_no_loss() {
+    let (dir, harness) = (backlog(), SourceHarness::new());
+    let source = source(dir.path(), &[WATCHED]);
+    let mut reader = harness.open(&source, (0, 1), &[]).unwrap();
+    let states = begin(&mut *reader);
+    for n in 0..9 {
+        rename(
+            dir.path().join(format!("{n}.csv")),
+            dir.path().join(format!("new-{n}")),
+        )
+        .unwrap();
+    }
+    for mut reader in [reader, harness.open(&source, (0, 1), &states).unwrap()] {
+        harness.pass_ms(1_000);
+        let mut read = ids(&mut *reader);
+        read.sort_unstable();
+        assert_eq!(read, Vec::from_iter(1..18));
+    }
+}
+
+#[test]
+fn a_file_that_is_emptied_while_it_is_open_blocks() {
+    let (dir, harness) = (TempDir::new().unwrap(), SourceHarness::new());
+    let path = dir.path().join("a.csv");
+    // The reader's buffer ends with a line.
+    append(&path, &"1,x\n".repeat(1 << 20));
+    let mut reader = harness
+        .open(&source(dir.path(), &[WATCHED]), (0, 1), &[])
+        .unwrap();
+    begin(&mut *reader);
+    std::fs::write(&path, "").unwrap();
+    assert!(drain(&mut *reader, 1 << 16).unwrap().0.len() < 1 << 19);
+    let error = harness.next_error(&mut *reader);
+    assert!(error.message.contains("was removed or emptied"), "{error}");
+}
+
+#[test]
+fn a_file_that_is_edited_after_it_was_read_blocks_and_the_next_file_of_that_name_does_not() {
+    for (first, second, blocks) in [
+        ("1,x\n2,x\n", "1,x\n3,x\n", true),
+        ("1,x\n2,x\n", "3,x\n", false),
+        ("id,s\n1,x\n2,x\n", "id,s\n3,x\n", false),
+    ] {
+        let (dir, harness) = (TempDir::new().unwrap(), SourceHarness::new());
+        let (path, hidden) = (dir.path().join("a.csv"), dir.path().join(".new"));
+        append(&path, first);
+        let mut reader = harness
+            .open(&source(dir.path(), &[WATCHED]), (0, 1), &[])
+            .unwrap();
+        assert_eq!(ids(&mut *reader), [1, 2]);
+        append(&hidden, second);
+        rename(&hidden, &path).unwrap();
+        harness.pass_ms(1_000);
+        match drain(&mut *reader, 10) {
+            Ok((read, _)) => assert!(!blocks && read == [3], "{second}"),
+            Err(error) => assert!(blocks && error.kind == ConnectorErrorKind::Loss, "{error}"),
+        }
+    }
+}
+
+#[test]
+fn a_file_that_is_removed_while_its_last_line_waits_blocks() {
+    for text in ["1,x\n2,x", "2,x"] {
+        let (dir, harness) = (TempDir::new().unwrap(), SourceHarness::new());
+        let path = dir.path().join("a.csv");
+        append(&path, text);
+        let _writer = std::fs::File::options().append(true).open(&path).unwrap();
+        let mut reader = harness
+            .open(&source(dir.path(), &[WATCHED]), (0, 1), &[])
+            .unwrap();
+        for _ in 0..70 {
+            harness.pass_ms(1_000);
+            assert!(!ids(&mut *reader).contains(&2));
+        }
+        remove_file(&path).unwrap();
+        assert_eq!(harness.next_error(&mut *reader).kind, ConnectorErrorKind::Loss);
+    }
+}
