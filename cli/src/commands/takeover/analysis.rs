@@ -380,8 +380,8 @@ impl PlanAnalysis {
                 ));
             }
             if matches!(semantics.changelog, ChangelogRole::JoinsVersions) {
-                rows.note(format!(
-                    "late rows: one that has reached {name} after Flink's last watermark is not written"
+                rows.differs(format!(
+                    "late rows: one that still waits in {name} at Flink's stop is in Flink's savepoint, and is never written"
                 ));
             }
             if RequiredHistory::of(&node.spec, 0) == RequiredHistory::All {

@@ -15,10 +15,6 @@ use std::collections::{BTreeMap, BTreeSet};
 /// Flink's offsets of a partition from which it has emitted nothing, and where it was to start.
 const FLINK_EARLIEST: i64 = -2;
 const FLINK_COMMITTED: i64 = -3;
-/// The search for a start ends within so many offsets. They are read in a moment, and each skip relies on samples.
-const SEARCH_PRECISION: i64 = 200_000;
-/// A start is also sampled at these distances before it, so that a burst of old records does not move it past newer ones.
-const SAMPLE_DISTANCES: [i64; 4] = [0, 1_000, 10_000, SEARCH_PRECISION / 2];
 
 /// The servers of a job's logs. Each call may block.
 pub trait TakeoverLogs {
@@ -364,15 +360,14 @@ impl CutDraft<'_> {
                 .extend((extent.start.is_none() && history == RequiredHistory::All).then(|| split.clone()));
         }
         if let (RequiredHistory::Recent(span_ms), Some(watermark_ms)) = (history, slowest_ms) {
-            let unskipped = self.cut.offsets.clone();
-            let sufficient = self.skip_rows_before(watermark_ms.saturating_sub(span_ms), logs);
-            let has_skipped =
-                self.cut.offsets != unskipped || deleted.iter().any(|split| sufficient.contains(split));
-            let assumption = "samples show that earlier records are in closed windows; that holds unless long runs of records are \
-                              later than the watermark's delay allows";
+            // Any record that Kafka still has may belong to an open window, so none is skipped.
+            let sufficient =
+                self.have_deleted_only_older_rows(&deleted, watermark_ms.saturating_sub(span_ms), logs);
+            let assumption = "the oldest records that Kafka has show that the deleted ones are in closed windows; that holds \
+                              unless those oldest records are all late";
             self.report
                 .findings
-                .extend(has_skipped.then(|| TakeoverFinding::note(assumption.to_owned())));
+                .extend((!sufficient.is_empty()).then(|| TakeoverFinding::note(assumption.to_owned())));
             deleted.retain(|split| !sufficient.contains(split));
         }
         self.report.has_history = deleted.is_empty() && compacted.is_empty();
@@ -392,60 +387,22 @@ impl CutDraft<'_> {
         self.report_first(&unknown, difference, advice);
     }
 
-    /// The splits whose records before an offset are all older than `needed_ms`, by their samples. `open` has each offset, and
-    /// the end of its sample.
-    fn have_only_older_rows(
+    /// Those of the splits whose oldest records show that the deleted ones before them are older than `needed_ms`.
+    fn have_deleted_only_older_rows(
         &self,
-        open: &OffsetRanges,
+        splits: &[String],
         needed_ms: i64,
         logs: &dyn TakeoverLogs,
     ) -> BTreeSet<String> {
-        let mut passed: BTreeSet<String> = open.keys().cloned().collect();
-        for distance in SAMPLE_DISTANCES {
-            let mut tried = OffsetRanges::new();
-            for (split, (at, late)) in open.iter().filter(|(split, _)| passed.contains(*split)) {
-                let from = at - distance;
-                if self
-                    .cut
-                    .offsets
-                    .get(split)
-                    .is_some_and(|(start, _)| from >= *start)
-                {
-                    tried.insert(split.clone(), (from, (from + SAMPLE_RECORDS).min(*late)));
-                }
-            }
-            let samples = logs.sample(self.spec, tried.clone());
-            let is_older = |split: &String| {
-                samples
-                    .get(split)
-                    .is_some_and(|sample| sample.earlier_below_ms <= needed_ms)
-            };
-            passed.retain(|split| !tried.contains_key(split) || is_older(split));
-        }
-        passed
-    }
-
-    /// Moves each start ahead by bisection, as long as all records before it are older than `needed_ms`. Returns the splits for
-    /// whose start that is shown.
-    fn skip_rows_before(&mut self, needed_ms: i64, logs: &dyn TakeoverLogs) -> BTreeSet<String> {
-        let mut sufficient = BTreeSet::new();
-        // By split: the offset to try, and the least one that is too late.
-        let mut open: OffsetRanges = self.cut.offsets.clone();
-        while !open.is_empty() {
-            let passed = self.have_only_older_rows(&open, needed_ms, logs);
-            open.retain(|split, (at, late)| {
-                let Some((start, _)) = self.cut.offsets.get_mut(split) else {
-                    return false;
-                };
-                match passed.contains(split) {
-                    true => *start = *at,
-                    false => *late = *at,
-                }
-                *at = start.midpoint(*late);
-                *late - *start > SEARCH_PRECISION
-            });
-            sufficient.extend(passed);
-        }
-        sufficient
+        let ranges = self
+            .cut
+            .offsets
+            .iter()
+            .filter(|(split, _)| splits.contains(split));
+        let oldest =
+            ranges.map(|(split, (start, end))| (split.clone(), (*start, (start + SAMPLE_RECORDS).min(*end))));
+        let mut samples = logs.sample(self.spec, oldest.collect());
+        samples.retain(|_, sample| sample.earlier_below_ms <= needed_ms);
+        samples.into_keys().collect()
     }
 }

@@ -9,8 +9,6 @@ use holdfast_dataflow::takeover::RequiredHistory;
 
 const KAFKA: &str = "'properties.bootstrap.servers' = 'kafka.invalid:9092'";
 const RECORDS: i64 = 1_000_000;
-/// The offsets of some records that were sent again, with the times of the first ones.
-const OLD_BURST: std::ops::Range<i64> = 449_000..455_000;
 const TUMBLE: &str = "INSERT INTO appended SELECT k, COUNT(*) FROM TABLE(TUMBLE(TABLE a, DESCRIPTOR(ts), INTERVAL '10' SECOND)) \
                       GROUP BY k, window_start, window_end";
 const TOTALS: &str = "INSERT INTO keyed SELECT k, SUM(n) FROM a GROUP BY k";
@@ -109,9 +107,17 @@ fn a_query_names_its_history_and_what_could_differ() {
             false,
         ),
         (
-            "INSERT INTO keyed SELECT k, n FROM a ON CONFLICT DO ERROR",
-            Nothing,
+            "INSERT INTO keyed SELECT k, SUM(n) FROM a GROUP BY k ON CONFLICT DO ERROR",
+            All,
             Some("ON CONFLICT"),
+            false,
+        ),
+        (
+            "CREATE VIEW v AS SELECT k, n, ts FROM (SELECT k, n, ts, ROW_NUMBER() OVER (PARTITION BY k ORDER BY ts DESC) AS place \
+             FROM b) WHERE place = 1; \
+             INSERT INTO appended SELECT a.k, v.n FROM a JOIN v FOR SYSTEM_TIME AS OF a.ts ON a.k = v.k",
+            Recent(0),
+            Some("still waits"),
             false,
         ),
         (by_place.as_str(), All, None, true),
@@ -149,7 +155,7 @@ fn a_query_names_its_history_and_what_could_differ() {
     }
 }
 
-/// One partition of [`RECORDS`] offsets, whose event times in milliseconds equal them, but in [`OLD_BURST`].
+/// One partition of [`RECORDS`] offsets, whose event times in milliseconds equal them.
 struct CountingLog(LogExtent);
 
 impl CountingLog {
@@ -176,11 +182,7 @@ impl TakeoverLogs for CountingLog {
     fn sample(&self, _: &SourceSpec, ranges: OffsetRanges) -> BTreeMap<String, TimeSample> {
         let sample = |end: i64| TimeSample {
             watermark_ms: end - 1 - 1000,
-            earlier_below_ms: if OLD_BURST.contains(&end) {
-                1000
-            } else {
-                end + 1000
-            },
+            earlier_below_ms: end + 1000,
         };
         let filled = ranges.into_iter().filter(|(_, (start, end))| start < end);
         filled.map(|(split, (_, end))| (split, sample(end))).collect()
@@ -241,23 +243,9 @@ fn a_source_reads_the_history_that_its_plan_needs() {
     );
     assert_eq!(cut(TOTALS, 0), ((0, 900_000), None));
     for oldest in [0, 500, 880_000] {
-        let ((start, end), watermark_ms) = cut(TUMBLE, oldest);
-        assert!((680_000..=884_000).contains(&start), "{start}");
-        assert_eq!((end, watermark_ms), (900_000, Some(895_000)));
+        // A run of late records of any length could hide a row of an open window.
+        assert_eq!(cut(TUMBLE, oldest), ((oldest, 900_000), Some(895_000)));
     }
-}
-
-#[test]
-fn a_burst_of_old_records_does_not_hide_the_rows_of_an_open_window() {
-    let cut = decide(
-        TUMBLE,
-        &stopped_at(900_000, &[400_000]),
-        &CountingLog::from_offset(0),
-        None,
-    )
-    .unwrap();
-    let ((start, _), _) = only_source(&cut);
-    assert!((190_000..=389_000).contains(&start), "{start}");
 }
 
 #[test]
