@@ -149,8 +149,11 @@ pub struct RecoverArgs {
     /// Do not commit this job's newest checkpoint again: its output is visible, and was moved away since; may be repeated
     #[arg(long, value_name = "JOB_ID")]
     pub assume_committed: Vec<JobId>,
+    /// Confirm that the lost cluster's coordinators never run again; needed if snapshot storage cannot fence them
+    #[arg(long)]
+    pub old_coordinators_gone: bool,
     /// Recover nothing, and let the new cluster serve clients; the lost cluster's objects stay in snapshot storage
-    #[arg(long, conflicts_with_all = ["dry_run", "cluster", "scripts", "from_disk", "from_backup", "assume_committed"])]
+    #[arg(long, conflicts_with_all = ["dry_run", "cluster", "scripts", "from_disk", "from_backup", "assume_committed", "old_coordinators_gone"])]
     pub start_empty: bool,
     /// The new cluster
     #[command(flatten)]

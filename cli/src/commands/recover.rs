@@ -160,6 +160,12 @@ async fn take_over(
             "{reason}. Without snapshot storage, use --from-backup or --from-disk"
         )));
     };
+    if !args.old_coordinators_gone && !args.dry_run {
+        return Err(CliError::usage(format!(
+            "nothing was changed: the lost cluster cannot be fenced, so its coordinators could serve clients beside this \
+             cluster: {reason}. Make sure that they never run again, and confirm that with --old-coordinators-gone"
+        )));
+    }
     notify!(
         "note: the lost cluster is not fenced, so keep its coordinators stopped, and newer backups in its snapshot storage \
          are not considered: {reason}"

@@ -325,8 +325,14 @@ fn one_disk_has_every_acknowledged_write_and_needs_no_snapshot_storage() {
         std::fs::remove_dir_all(cluster.dir().join("checkpoints"))?;
         let disk = lose_disks(cluster)?.join("coordinator-1");
         let before = modification_times(&disk)?;
+        let path = disk.to_string_lossy();
+        let recover = ["recover", "--from-disk", &path];
         cluster
-            .cli(&["recover", "--from-disk", &disk.to_string_lossy()])?
+            .cli(&recover)?
+            .expect_code(2)?
+            .expect_text("cannot be fenced")?;
+        cluster
+            .cli(&[&recover[..], &["--old-coordinators-gone"]].concat())?
             .expect_code(0)?
             .expect_text("is not fenced")?;
         ensure!(
