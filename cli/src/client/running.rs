@@ -11,12 +11,13 @@ async fn running_inserts(client: &RestClient) -> Result<Vec<JobSummary>, CliErro
     Ok(jobs)
 }
 
-/// Refuses the name of a running job, since commands find a job by its name.
-pub async fn require_free_name(client: &RestClient, name: &str) -> Result<(), CliError> {
-    match running_inserts(client).await?.iter().find(|job| job.name == name) {
+/// Refuses the name of a running job that is not one of the command's `own`, since commands find a job by its name.
+pub async fn require_free_name(client: &RestClient, name: &str, own: &[&str]) -> Result<(), CliError> {
+    let is_namesake = |job: &JobSummary| job.name == name && !own.contains(&job.jid.as_str());
+    match running_inserts(client).await?.into_iter().find(is_namesake) {
         Some(job) => Err(CliError::error(format!(
             "job {} is already running with the name '{name}'; change that job with `holdfast update`, set another \
-             'pipeline.name', or accept it with --allow-non-restored-state",
+             'pipeline.name', or accept it with `holdfast run --allow-non-restored-state`",
             job.jid
         ))),
         None => Ok(()),

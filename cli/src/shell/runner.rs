@@ -17,7 +17,6 @@ use holdfast_rest::client::{RestClient, RestRequest};
 use holdfast_rest::model::{JobsOverview, SubmittedJob};
 use holdfast_sql::{JobKind, JobScript, ScriptStep, StopJob, StopMode};
 use serde_json::json;
-use std::collections::BTreeSet;
 use std::io::IsTerminal;
 
 const HELP: &str = "\
@@ -50,7 +49,8 @@ pub enum RunningJobs {
     /// The statements of a session share its `pipeline.name`.
     Ignore,
     RefuseName,
-    /// A job with the same script and settings takes the new job's place.
+    /// A job with the same script and settings takes the new job's place. One with only its name is refused, because the
+    /// script was edited: a generated name consists of the job's sinks.
     Continue,
 }
 
@@ -69,8 +69,8 @@ pub struct ScriptRunner {
     after_submit: AfterSubmit,
     /// The `pipeline.name` of `-D`.
     default_name: Option<String>,
-    /// The names of the jobs that this runner has submitted.
-    own_names: BTreeSet<String>,
+    /// The ids of the jobs that this runner has submitted or continued.
+    own_jobs: Vec<String>,
     /// Job settings as the query of a URL.
     settings: String,
     /// Where `-D` says that savepoints go.
@@ -94,7 +94,7 @@ impl ScriptRunner {
             running_jobs: RunningJobs::Ignore,
             after_submit,
             default_name: None,
-            own_names: BTreeSet::new(),
+            own_jobs: Vec::new(),
             settings: String::new(),
             savepoint_dir: None,
             restores: false,
@@ -245,6 +245,7 @@ impl ScriptRunner {
                 JobKind::Query { .. } => self.open_query(script, job).await?,
                 JobKind::Insert { waits } => {
                     let submitted = self.submit(script, job, &key, number).await?;
+                    self.own_jobs.push(submitted.id.clone());
                     self.announce(script, &submitted);
                     if submitted.state.is_some() || submitted.existing {
                         self.await_restore(&submitted.id).await?;
@@ -280,26 +281,29 @@ impl ScriptRunner {
             .settings
             .get(RECOVERY_ALLOWS_LOSS.info.key)
             .is_some_and(|value| value == "true");
-        match (self.running_jobs, name) {
-            _ if is_allowed || matches!(job.kind, JobKind::Query { .. }) => {}
+        let own = Vec::from_iter(self.own_jobs.iter().map(String::as_str));
+        let free_name = match self.running_jobs {
+            _ if is_allowed || matches!(job.kind, JobKind::Query { .. }) => None,
+            RunningJobs::Ignore => None,
             // With a key of the user's, the running job may be this submission's first try.
-            (RunningJobs::RefuseName, Some(name)) if self.key.is_none() && !self.own_names.contains(name) => {
-                let free = running::require_free_name(&client, name).await;
-                free.map_err(|error| script.locate(error))?;
-                self.own_names.insert(name.clone());
-            }
-            (RunningJobs::Continue, _) => {
+            RunningJobs::RefuseName => name.filter(|_| self.key.is_none()).cloned(),
+            RunningJobs::Continue => {
                 let same = running::jobs_with_script(&client, &job.sql, &self.settings).await?;
-                let is_earlier = |id: &String| self.inserts.iter().all(|(own, _)| own != id);
-                if let Some(id) = same.into_iter().find(is_earlier) {
+                if let Some(id) = same.into_iter().find(|id| !self.own_jobs.contains(id)) {
                     return Ok(SubmittedJob {
                         id,
                         existing: true,
                         state: None,
                     });
                 }
+                // The submission reports a script that cannot be planned.
+                let planned = plan_on_cluster(&client, &job.sql, &self.settings).await;
+                planned.ok().map(|planned| planned.name)
             }
-            _ => {}
+        };
+        if let Some(name) = free_name {
+            let free = running::require_free_name(&client, &name, &own).await;
+            free.map_err(|error| script.locate(error))?;
         }
         self.submitting = true;
         let submitted = submit::submit(&client, &job.sql, &self.settings, key, number).await;

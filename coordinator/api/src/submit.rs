@@ -4,7 +4,7 @@ use super::catalogs::change_catalogs;
 use super::config::with_request;
 use super::job_request::{JobRequest, QueryPairs, requested_rules};
 use super::operations::new_job::{NewJob, plan_new_job};
-use super::operations::other_jobs::duplicate;
+use super::operations::other_jobs::slot_of_sibling;
 use super::persistent_catalog::{self, read_statements, require_secrets};
 use super::recovery::require_data_served;
 use super::user_code::{ScriptAuthor, admit_plan, require_artifacts};
@@ -283,7 +283,7 @@ pub(crate) async fn submit(
             ));
         }
     };
-    let mut prepared = Vec::new();
+    let (mut prepared, mut siblings) = (Vec::new(), Vec::new());
     for (script, number) in analyzed.jobs().zip(1..).collect::<Vec<_>>() {
         let key = key.map(|key| job_idempotency_key(key, number));
         // A retry is answered from the log without planning: what the script reads may be gone by now.
@@ -298,9 +298,9 @@ pub(crate) async fn submit(
             restore,
             refusal,
             ..
-        } = plan_new_job(&api, &script.sql, &request).await?;
+        } = plan_new_job(&api, &script.sql, &request, key.as_deref()).await?;
         let refusal = match refusal {
-            None => duplicate(&api, &script.sql, &planned.graph, key.as_deref()).await,
+            None => slot_of_sibling(&api, &planned.graph, &siblings).await,
             refusal => refusal,
         };
         if let Some(reason) = refusal {
@@ -340,6 +340,7 @@ pub(crate) async fn submit(
                 .get(header::IF_NONE_MATCH)
                 .is_some_and(|value| value == "*"),
         };
+        siblings.push(Arc::clone(&planned.graph));
         prepared.push((script, PreparedSubmission::Planned(planned, key, options), report));
     }
     let (mut ids, mut jobs) = (Vec::new(), Vec::new());
@@ -450,7 +451,7 @@ pub(crate) async fn explain(
     let analyzed = analyze(&api, &author, &sql_text(&headers, &body)?, None).await?;
     let mut jobs = Vec::new();
     for sql in analyzed.scripts().collect::<Vec<_>>() {
-        let new = plan_new_job(&api, sql, &request).await?;
+        let new = plan_new_job(&api, sql, &request, None).await?;
         let graph = &new.planned.graph;
         let mut job = explain_job(graph, api.deps.registry.as_ref(), holdfast_sql::explain(graph));
         job.state = new.restore.map(|restore| restore.report);

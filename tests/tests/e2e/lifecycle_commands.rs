@@ -453,6 +453,31 @@ fn run_refuses_a_running_job_and_up_continues_it() {
 }
 
 #[test]
+fn a_job_without_a_name_is_repeated_neither_by_apply_nor_by_up_after_an_edit() {
+    with_cluster("commands-edited", options(1), |cluster| {
+        let write = |cluster: &Cluster, select: &str| -> Result<()> {
+            write_script(cluster, "job.sql", "sums", select)?;
+            let path = cluster.home().join("job.sql");
+            let unnamed = std::fs::read_to_string(&path)?.replace("SET 'pipeline.name' = 'sums';", "");
+            Ok(std::fs::write(path, unnamed)?)
+        };
+        write(cluster, SUMS)?;
+        cli(cluster, "run -d job.sql", 0, &[])?;
+        let dry_run = "apply job.sql --dry-run -D pipeline.name=other";
+        cli(cluster, dry_run, 2, &["would get the rows of both"])?;
+        cluster.down()?;
+        write(cluster, FILTERED)?;
+        cli(
+            cluster,
+            "up --detach --job job.sql",
+            1,
+            &["already running with the name"],
+        )
+        .map(drop)
+    });
+}
+
+#[test]
 fn a_command_outlives_the_leader() {
     with_cluster("commands-leader", options(3), |cluster| {
         write_script(cluster, "job.sql", "sums", SUMS)?;

@@ -10,7 +10,7 @@ use crate::client::{catalog, connect, operation};
 use crate::error::CliError;
 use crate::output::console::{print, print_json};
 use crate::output::state_report;
-use holdfast_common::config::options::JOB_NAME;
+use holdfast_common::config::options::{JOB_NAME, RECOVERY_ALLOWS_LOSS};
 use holdfast_common::limits::LAST_JOBS_MAX;
 use holdfast_local::exit::Exit;
 use holdfast_rest::client::{RestClient, RestRequest};
@@ -209,17 +209,18 @@ async fn plan(
         }
         None => {
             let explained = plan_on_cluster(client, job.sql, query).await?;
-            if explained.state.is_none() && may_have_forgotten(known) {
-                notify!(
-                    "warning: job '{}' starts without state: the cluster remembers only the last jobs of {LAST_JOBS_MAX} \
-                     names, and may have forgotten this one; if it has run before, name its savepoint with \
-                     SET 'execution.state-recovery.path'",
-                    job.name
-                );
-            }
+            let accepted = explained.settings.get(RECOVERY_ALLOWS_LOSS.info.key);
+            let is_accepted = accepted.is_some_and(|value| value.eq_ignore_ascii_case("true"));
+            let forgotten = (explained.state.is_none() && !is_accepted && may_have_forgotten(known)).then(|| {
+                format!(
+                    "it would start without state, and the cluster, which remembers only the last jobs of {LAST_JOBS_MAX} \
+                     names, may have forgotten that it has run before; name its savepoint with \
+                     SET 'execution.state-recovery.path', or pass --allow-non-restored-state if it is new"
+                )
+            });
             let preview = UpdatePreview {
                 state: explained.state,
-                rejection: explained.restore_error,
+                rejection: explained.restore_error.or(forgotten),
                 ..UpdatePreview::default()
             };
             JobUpdate::planned(None, preview, flags)

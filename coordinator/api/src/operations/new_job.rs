@@ -1,7 +1,7 @@
 //! Decides which state a new job starts from: the one that its settings name, that of the ended job whose place it takes, or
 //! none.
 
-use super::other_jobs::{lost_totals, taken_slot};
+use super::other_jobs::{duplicate, lost_totals, taken_slot};
 use super::restore::{Restore, allows_loss, refusal, restore};
 use super::updates::is_same_job;
 use super::{conflict, job_of};
@@ -45,16 +45,23 @@ impl NewJob {
     }
 }
 
-/// Plans one job of a submission.
-pub(crate) async fn plan_new_job(api: &Api, sql: &str, request: &JobRequest) -> Result<NewJob, ApiError> {
+/// Plans one job of a submission, whose idempotency key is `key`. The refusal has every reason, because one flag accepts them
+/// all.
+pub(crate) async fn plan_new_job(
+    api: &Api,
+    sql: &str,
+    request: &JobRequest,
+    key: Option<&str>,
+) -> Result<NewJob, ApiError> {
     let mut new = with_state(api, sql, request).await?;
     let (graph, has_state) = (&new.planned.graph, new.restore.is_some());
-    if new.refusal.is_none() && !has_state {
-        new.refusal = lost_totals(api, graph).await;
+    let mut reasons = Vec::from_iter(new.refusal.take());
+    if reasons.is_empty() && !has_state {
+        reasons.extend(lost_totals(api, graph).await);
     }
-    if new.refusal.is_none() {
-        new.refusal = taken_slot(api, graph, request.resumes, has_state).await;
-    }
+    reasons.extend(duplicate(api, sql, graph, key).await);
+    reasons.extend(taken_slot(api, graph, request.resumes, has_state).await);
+    new.refusal = (!reasons.is_empty()).then(|| reasons.join(". Also, "));
     Ok(new)
 }
 

@@ -7,7 +7,7 @@ use crate::{Api, results};
 use holdfast_common::JobId;
 use holdfast_common::config::options::JOB_NAME;
 use holdfast_dataflow::compatibility::{JobDescription, shared_sinks};
-use holdfast_dataflow::graph::{JobGraph, OperatorNode, TableSpec};
+use holdfast_dataflow::graph::{JobGraph, OperatorNode, TableSpec, Vertex};
 use holdfast_dataflow::operator::OperatorSpec;
 use holdfast_dataflow::takeover::RequiredHistory;
 use holdfast_machine::state::{Job, JobStatus};
@@ -35,16 +35,30 @@ fn jobs(api: &Api, is_wanted: impl Fn(&Job) -> bool) -> Vec<Arc<Job>> {
     jobs
 }
 
-/// The name of a table that keeps its rows, and that both plans write.
-fn shared_table(other: &JobGraph, planned: &JobGraph) -> Option<String> {
+/// The name of a table that keeps its rows, that the `other` plan writes, and that one of these vertices of `planned` writes.
+fn shared_table(other: &JobGraph, planned: &JobGraph, vertices: &[&Vertex]) -> Option<String> {
     let shared = shared_sinks(&JobDescription::of(other), planned);
-    let mut sinks = planned.sinks();
-    sinks.find_map(|(uid, table)| shared.contains_key(&uid).then(|| table.name.clone()))
+    let mut nodes = vertices.iter().flat_map(|vertex| &vertex.chain);
+    let sink = nodes.find(|node| shared.contains_key(&node.uid))?;
+    Some(sink.table()?.name.clone())
+}
+
+/// A vertex, and those that get its rows.
+fn downstream<'a>(graph: &'a JobGraph, first: &'a Vertex) -> Vec<&'a Vertex> {
+    let mut reached = vec![first];
+    // Vertices are in topological order.
+    for vertex in &graph.vertices {
+        let mut inputs = graph.inputs(vertex.id);
+        if inputs.any(|edge| reached.iter().any(|known| known.id == edge.from)) {
+            reached.push(vertex);
+        }
+    }
+    reached
 }
 
 /// The refusal of a job whose script or name a running job has, if both write one table. `key` is the idempotency key of the
 /// submission, whose jobs may share both.
-pub(crate) async fn duplicate(api: &Api, sql: &str, planned: &JobGraph, key: Option<&str>) -> Option<String> {
+pub(super) async fn duplicate(api: &Api, sql: &str, planned: &JobGraph, key: Option<&str>) -> Option<String> {
     if allows_loss(planned) {
         return None;
     }
@@ -61,7 +75,7 @@ pub(crate) async fn duplicate(api: &Api, sql: &str, planned: &JobGraph, key: Opt
     let is_alike = |job: &Job| (is_named && job.name == planned.name) || is_same_script(&job.sql, sql);
     for job in jobs(api, |job| is_active(job) && !is_sibling(job) && is_alike(job)) {
         if let Some(other) = api.graph(&job).await
-            && let Some(table) = shared_table(&other, planned)
+            && let Some(table) = shared_table(&other, planned, &Vec::from_iter(&planned.vertices))
         {
             return Some(format!(
                 "job {} ('{}') is already running, and table '{table}' would get the rows of both; change that job with \
@@ -79,7 +93,9 @@ fn needs_earlier_rows(node: &OperatorNode) -> bool {
         node.spec,
         OperatorSpec::Normalize(_) | OperatorSpec::Materialize(_) | OperatorSpec::Recall(_)
     );
-    !serves_a_copy && RequiredHistory::of(&node.spec, 0) != RequiredHistory::Nothing
+    node.spec.is_stateful()
+        && !serves_a_copy
+        && RequiredHistory::of(&node.spec, 0) != RequiredHistory::Nothing
 }
 
 fn source_of(node: &OperatorNode) -> Option<&TableSpec> {
@@ -101,17 +117,15 @@ fn may_continue(table: &TableSpec, other: &JobGraph) -> bool {
 
 /// The refusal of a job without state whose results would continue an ended job's table, but lack the earlier rows.
 pub(super) async fn lost_totals(api: &Api, planned: &JobGraph) -> Option<String> {
-    let mut gaps: Vec<(&TableSpec, &OperatorNode)> = Vec::new();
+    // A source that starts in the middle, an operator that needs its earlier rows, and the vertices that get the results.
+    let mut gaps: Vec<(&TableSpec, &OperatorNode, Vec<&Vertex>)> = Vec::new();
     for vertex in &planned.vertices {
         let source = vertex.chain.first().and_then(source_of);
         if let Some(table) = source.filter(|table| table.starts_mid_input()) {
-            let stateful = planned.stateful_from(vertex);
-            gaps.extend(
-                stateful
-                    .into_iter()
-                    .find(|node| needs_earlier_rows(node))
-                    .map(|node| (table, node)),
-            );
+            for vertex in downstream(planned, vertex) {
+                let stateful = vertex.chain.iter().find(|node| needs_earlier_rows(node));
+                gaps.extend(stateful.map(|node| (table, node, downstream(planned, vertex))));
+            }
         }
     }
     // A takeover rebuilds the state.
@@ -130,8 +144,12 @@ pub(super) async fn lost_totals(api: &Api, planned: &JobGraph) -> Option<String>
         }
         if let Some(other) = api.graph(job).await
             && !other.is_muted()
-            && let Some((source, operator)) = gaps.iter().find(|(source, _)| may_continue(source, &other))
-            && let Some(table) = shared_table(&other, planned)
+            && let Some((source, operator, table)) = gaps
+                .iter()
+                .filter(|(source, ..)| may_continue(source, &other))
+                .find_map(|(source, operator, fed)| {
+                    Some((source, operator, shared_table(&other, planned, fed)?))
+                })
         {
             let id = job.id;
             return Some(format!(
@@ -170,15 +188,45 @@ pub(super) async fn taken_slot(
         let Some(other) = api.graph(&job).await else {
             continue;
         };
-        for table in planned.tables_with_leftovers().collect::<Vec<_>>() {
-            for theirs in other.tables_with_leftovers().collect::<Vec<_>>() {
-                if is_same_slot(api, table, theirs).await {
-                    return Some(format!(
-                        "table '{}' names the replication slot of job {} ('{}'), which would miss the changes that this job \
-                         reads; set another 'slot.name', {ACCEPT}",
-                        table.name, job.id, job.name
-                    ));
-                }
+        if let Some(table) = table_with_slot_of(api, planned, &other).await {
+            return Some(format!(
+                "table '{table}' names the replication slot of job {} ('{}'), which would miss the changes that this job \
+                 reads; set another 'slot.name', {ACCEPT}",
+                job.id, job.name
+            ));
+        }
+    }
+    None
+}
+
+/// The refusal of a plan that names the replication slot of an earlier job of its own submission, which the log does not have
+/// yet.
+pub(crate) async fn slot_of_sibling(
+    api: &Api,
+    planned: &JobGraph,
+    siblings: &[Arc<JobGraph>],
+) -> Option<String> {
+    if allows_loss(planned) {
+        return None;
+    }
+    for sibling in siblings {
+        if let Some(table) = table_with_slot_of(api, planned, sibling).await {
+            return Some(format!(
+                "table '{table}' names the replication slot of the script's earlier job '{}', and each job would miss the \
+                 changes that the other reads; put both statements into one STATEMENT SET, or set another 'slot.name', {ACCEPT}",
+                sibling.name
+            ));
+        }
+    }
+    None
+}
+
+/// The name of a table of `planned` whose replication slot the `other` plan names too.
+async fn table_with_slot_of(api: &Api, planned: &JobGraph, other: &JobGraph) -> Option<String> {
+    for table in planned.tables_with_leftovers().collect::<Vec<_>>() {
+        for theirs in other.tables_with_leftovers().collect::<Vec<_>>() {
+            if is_same_slot(api, table, theirs).await {
+                return Some(table.name.clone());
             }
         }
     }

@@ -244,7 +244,7 @@ async fn explain_resumption(
         );
     }
     asked.resumes = Some(job.id);
-    let new = plan_new_job(api, &sql, &asked).await?;
+    let new = plan_new_job(api, &sql, &asked, None).await?;
     let report = new.restore.map(|restore| restore.report);
     Ok(json!({ "unchanged": false, "state": report, "refusal": new.refusal, "ended": new.resumption }))
 }
