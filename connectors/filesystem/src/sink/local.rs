@@ -4,14 +4,15 @@
 use super::names::{self, WriterNames};
 use super::output::SinkOptions;
 use super::part::{FirstFailure, PartFile, PartWriter, checksum};
+use super::rename_witness::RenameWitness;
 use super::rolling;
 use super::writeback::{UnfinishedSync, Writeback};
 use crate::io_error;
 use crate::partition::split_folder;
 use arrow::record_batch::RecordBatch;
-use holdfast_common::CheckpointId;
 use holdfast_common::inject::{self, bugs, points};
 use holdfast_common::markers::COMMITTED_ROWS_LOST;
+use holdfast_common::{CheckpointId, JobId};
 use holdfast_dataflow::connector::{
     CommitScope, Committable, ConnectorError, ConnectorErrorKind, EarlyWrites, PrepareJob, Readiness,
     RowKind, Sink, SinkContext, SinkPace, SinkProperties, SinkWriter,
@@ -252,7 +253,12 @@ impl Sink for LocalSink {
     }
 
     fn commit(&self, _checkpoint: CheckpointId, committables: &[Committable]) -> Result<(), ConnectorError> {
+        self.commit_in(&CommitScope::default(), committables)
+    }
+
+    fn commit_in(&self, scope: &CommitScope, committables: &[Committable]) -> Result<(), ConnectorError> {
         let (mut touched, mut conflict) = (BTreeSet::new(), None);
+        let mut witness = RenameWitness::new(&self.directory, scope);
         for (index, committable) in committables.iter().enumerate() {
             if index > 0 {
                 inject::point(points::WORKER_COMMIT_BETWEEN)
@@ -260,15 +266,23 @@ impl Sink for LocalSink {
             }
             let prepared = decode(&committable.data)?;
             match publish(&prepared) {
+                // A plain scope names no job.
+                Ok(Publication::Renamed) if scope.job != JobId::default() => witness.record(&prepared.name),
+                Ok(Publication::Renamed | Publication::Visible) => {}
+                // A loader has taken the file, perhaps with its directory.
+                Ok(Publication::Missing) if witness.has(&prepared.name) => continue,
                 // It would not go away, and the others would be lost with it. Its directory may not even be there.
+                Ok(Publication::Missing) => {
+                    conflict.get_or_insert_with(|| lost(&prepared));
+                    continue;
+                }
                 Err(error) if error.kind == ConnectorErrorKind::Conflict => {
                     conflict.get_or_insert(error);
+                    continue;
                 }
-                other => {
-                    other?;
-                    touched.insert(prepared.dir);
-                }
+                Err(error) => return Err(error),
             }
+            touched.insert(prepared.dir);
         }
         // Also when every file was there already: the run that renamed them may have died before this.
         touched
@@ -278,6 +292,9 @@ impl Sink for LocalSink {
     }
 
     fn conclude(&self, scope: &CommitScope) -> Result<(), ConnectorError> {
+        if scope.is_last {
+            RenameWitness::new(&self.directory, scope).remove();
+        }
         if !scope.recovers {
             return Ok(());
         }
@@ -305,8 +322,19 @@ fn decode(data: &[u8]) -> Result<PreparedFile, ConnectorError> {
     Ok(prepared)
 }
 
+/// What a commit has found of a prepared file.
+#[derive(Debug, PartialEq, Eq)]
+enum Publication {
+    /// This commit has given it its visible name.
+    Renamed,
+    /// It had that name already.
+    Visible,
+    /// It has neither its hidden nor its visible name.
+    Missing,
+}
+
 /// Gives a prepared file its visible name, or finds that it has it already.
-fn publish(prepared: &PreparedFile) -> Result<(), ConnectorError> {
+fn publish(prepared: &PreparedFile) -> Result<Publication, ConnectorError> {
     let tmp = prepared.dir.join(&prepared.tmp);
     let name = prepared.dir.join(&prepared.name);
     match std::fs::metadata(&tmp) {
@@ -325,35 +353,41 @@ fn publish(prepared: &PreparedFile) -> Result<(), ConnectorError> {
         Err(_) => {}
     }
     match rename_noreplace(&tmp, &name) {
-        Ok(()) => Ok(()),
-        Err(_) if name.exists() && inject::bug(bugs::COMMIT_NOT_IDEMPOTENT) => write_again(&name),
+        Ok(()) => Ok(Publication::Renamed),
+        Err(_) if name.exists() && inject::bug(bugs::COMMIT_NOT_IDEMPOTENT) => {
+            write_again(&name).map(|()| Publication::Visible)
+        }
         Err(e) if e.kind() == std::io::ErrorKind::AlreadyExists => {
+            // The file was visible a moment ago, even if a loader has taken it since.
             check_published(prepared, &tmp, &name)?;
-            std::fs::remove_file(&tmp).map_err(|e| io_error("remove", &tmp, e))
+            std::fs::remove_file(&tmp).map_err(|e| io_error("remove", &tmp, e))?;
+            Ok(Publication::Renamed)
         }
         Err(e) if e.kind() == std::io::ErrorKind::NotFound => check_published(prepared, &tmp, &name),
         Err(e) => Err(io_error("rename", &tmp, e)),
     }
 }
 
-fn check_published(prepared: &PreparedFile, tmp: &Path, name: &Path) -> Result<(), ConnectorError> {
+fn lost(prepared: &PreparedFile) -> ConnectorError {
+    ConnectorError::conflict(format!(
+        "neither the prepared file '{}' nor the committed file '{}' exists: {} {COMMITTED_ROWS_LOST}. One \
+         worker commits the files of all subtasks: if workers run on several machines, '{}' must be a \
+         directory that all of them share",
+        prepared.dir.join(&prepared.tmp).display(),
+        prepared.dir.join(&prepared.name).display(),
+        prepared.rows,
+        prepared.dir.display()
+    ))
+}
+
+fn check_published(prepared: &PreparedFile, tmp: &Path, name: &Path) -> Result<Publication, ConnectorError> {
     let found = match checksum(name) {
         Ok(found) => found,
-        Err(e) if e.kind() == std::io::ErrorKind::NotFound => {
-            return Err(ConnectorError::conflict(format!(
-                "neither the prepared file '{}' nor the committed file '{}' exists: {} {COMMITTED_ROWS_LOST}. One \
-                 worker commits the files of all subtasks: if workers run on several machines, '{}' must be a \
-                 directory that all of them share",
-                tmp.display(),
-                name.display(),
-                prepared.rows,
-                prepared.dir.display()
-            )));
-        }
+        Err(e) if e.kind() == std::io::ErrorKind::NotFound => return Ok(Publication::Missing),
         Err(e) => return Err(io_error("read", name, e)),
     };
     if found == (prepared.size, prepared.crc32c) {
-        return Ok(());
+        return Ok(Publication::Visible);
     }
     Err(ConnectorError::conflict(format!(
         "'{}' exists and its content differs from '{}' ({} bytes, checksum {:08x}; expected {}, {:08x})",
@@ -410,6 +444,10 @@ impl SinkWriter for LocalWriter {
         if terms.next_checkpoint.is_some() {
             self.writeback.set_budget(terms.budget);
         }
+    }
+
+    fn memory_bytes(&self) -> usize {
+        self.parts.memory_bytes()
     }
 
     fn poll(&mut self, _now_ms: u64) -> Result<Readiness, ConnectorError> {
@@ -614,7 +652,8 @@ mod tests {
             crc32c: 0,
             rows: 3,
         };
-        let error = publish(&prepared).unwrap_err();
+        assert_eq!(publish(&prepared), Ok(Publication::Missing));
+        let error = lost(&prepared);
         let text = error.to_string();
         assert!(error.kind == ConnectorErrorKind::Conflict, "{text}");
         assert!(text.contains("3 committed rows are lost"), "{text}");

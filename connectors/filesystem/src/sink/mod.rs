@@ -14,6 +14,7 @@ mod object_recovery;
 mod output;
 mod part;
 mod partition_commit;
+mod rename_witness;
 mod rolling;
 #[cfg(test)]
 pub(crate) mod tests;

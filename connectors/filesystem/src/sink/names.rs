@@ -80,7 +80,7 @@ impl WriterNames {
         format!("{}-c{checkpoint}.pending", self.hidden_stem(number))
     }
 
-    /// The name of a file that waits to be merged, below the table's path.
+    /// The name of a file that waits to be merged, or of an upload's copy, below the table's path.
     pub(crate) fn piece(&self, number: u64) -> String {
         staged(
             &self.job,
@@ -109,7 +109,12 @@ pub(crate) fn staging_folder(job: &str) -> String {
     format!(".staged-{job}/")
 }
 
-/// A name in that directory. It is hidden too, for readers that only look at the names of files.
+/// The hidden file that lists the files which a job's latest commit has renamed in a local directory.
+pub(crate) fn rename_witness(job: JobId) -> String {
+    format!(".renamed-{}", short_job(job))
+}
+
+/// A name in the staging directory. It is hidden too, for readers that only look at the names of files.
 pub(crate) fn staged(job: &str, attempt: AttemptId, rest: &str) -> String {
     format!("{}.{attempt}-{rest}", staging_folder(job))
 }

@@ -1,5 +1,6 @@
 //! The `filesystem` sink on stores. Output is written to a temporary file, and uploaded when that is closed. It becomes visible
 //! when the checkpoint is complete: an object store then completes the multipart upload, and HDFS renames a hidden file.
+//! A store can lose an upload, so a hidden copy keeps the file's bytes until it is visible (ADR 0101).
 //!
 //! Uploads of abandoned attempts stay invisible. A lifecycle rule of the store removes them, and a recovery the hidden files.
 
@@ -65,8 +66,11 @@ pub(super) struct PreparedUpload {
     /// The upload's id, which is empty on Azure. In a store without multipart uploads, the hidden name below the sink's path.
     pub(super) upload: String,
     pub(super) parts: Vec<String>,
+    /// The URL of a multipart upload's hidden copy. Release 0.5.0 wrote none, and ignores it.
+    #[serde(default, skip_serializing_if = "String::is_empty")]
+    pub(super) copy: String,
     pub(super) size: u64,
-    crc32c: u32,
+    pub(super) crc32c: u32,
     pub(super) rows: u64,
 }
 
@@ -125,6 +129,7 @@ impl Sink for ObjectSink {
             names,
             output: self.output.clone(),
             tmp_dir: context.tmp_dir.clone(),
+            keeps_copies: target.location.multipart.is_some(),
             uploader: Uploader::new(target, context),
             early: EarlyFiles::Kept,
             named: 0,
@@ -133,17 +138,9 @@ impl Sink for ObjectSink {
         }))
     }
 
-    fn commit(&self, checkpoint: CheckpointId, committables: &[Committable]) -> Result<(), ConnectorError> {
-        self.commit_in(&rolling::plain_scope(checkpoint), committables)
-    }
-
-    fn commit_in(&self, scope: &CommitScope, committables: &[Committable]) -> Result<(), ConnectorError> {
+    fn commit(&self, _checkpoint: CheckpointId, committables: &[Committable]) -> Result<(), ConnectorError> {
         let uploads = committables.iter().map(|c| decode(&c.data));
-        complete_all(
-            &self.target.clone()?,
-            uploads.collect::<Result<_, _>>()?,
-            scope.is_newest,
-        )
+        complete_all(&self.target.clone()?, uploads.collect::<Result<_, _>>()?)
     }
 
     fn conclude(&self, scope: &CommitScope) -> Result<(), ConnectorError> {
@@ -199,12 +196,16 @@ impl ObjectTarget {
     async fn upload_file(&self, file: &ClosedPart, failures: u32) -> Result<Vec<u8>, ConnectorError> {
         let deadline = part_deadline(file.part.size.min(SINK_PART_BYTES as u64))
             * (1 << failures.min(DEADLINE_DOUBLINGS_MAX));
+        let hidden_name = self.upload_hidden(file, deadline).await?;
         if self.output.stages(&file.part) {
-            return rolling::piece_record(self.upload_hidden(file, deadline).await?, &file.part);
+            return rolling::piece_record(hidden_name, &file.part);
         }
-        let (upload, parts) = match &self.location.multipart {
-            Some(multipart) => self.upload_incomplete(multipart.as_ref(), file, deadline).await?,
-            None => (self.upload_hidden(file, deadline).await?, Vec::new()),
+        let (upload, parts, copy) = match &self.location.multipart {
+            Some(multipart) => {
+                let (upload, parts) = self.upload_incomplete(multipart.as_ref(), file, deadline).await?;
+                (upload, parts, format!("{}/{hidden_name}", self.location.url))
+            }
+            None => (hidden_name, Vec::new(), String::new()),
         };
         let prepared = PreparedUpload {
             v: VERSION,
@@ -212,6 +213,7 @@ impl ObjectTarget {
             folder: file.part.folder.clone(),
             upload,
             parts,
+            copy,
             size: file.part.size,
             crc32c: file.part.crc32c,
             rows: file.part.rows,
@@ -308,7 +310,7 @@ async fn read_range(part: Arc<PartFile>, offset: u64, length: u64) -> Result<Byt
 /// A file to be uploaded.
 #[derive(Clone)]
 pub(super) struct ClosedPart {
-    /// Its names below the sink's path: when it is committed, and until then in a store that renames or if it is staged.
+    /// Its names below the sink's path: when it is committed, and until then.
     name: String,
     hidden_name: String,
     pub(super) part: Arc<PartFile>,
@@ -331,6 +333,8 @@ struct ObjectWriter {
     output: Arc<SinkOptions>,
     tmp_dir: PathBuf,
     parts: PartWriter,
+    /// Whether the hidden files are copies of uploads. They are in the staging directory, which a recovery sweeps.
+    keeps_copies: bool,
     uploader: Arc<Uploader>,
     early: EarlyFiles,
     /// Files that were queued since the last barrier.
@@ -346,7 +350,7 @@ impl ObjectWriter {
         self.named += parts.len();
         let named = parts.into_iter().zip(first..).map(|(part, index)| ClosedPart {
             name: format!("{}{}", part.folder, self.names.committed(checkpoint, index)),
-            hidden_name: match self.output.stages(&part) {
+            hidden_name: match self.keeps_copies || self.output.stages(&part) {
                 true => self.names.piece(part.number),
                 // Outside of its partition, which a recovery then need not visit.
                 false => self.names.pending(part.number, checkpoint),
@@ -376,6 +380,10 @@ impl SinkWriter for ObjectWriter {
         self.early = terms
             .next_checkpoint
             .map_or(EarlyFiles::Deleted, EarlyFiles::Uploaded);
+    }
+
+    fn memory_bytes(&self) -> usize {
+        self.parts.memory_bytes()
     }
 
     fn poll(&mut self, _now_ms: u64) -> Result<Readiness, ConnectorError> {

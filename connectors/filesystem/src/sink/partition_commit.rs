@@ -115,6 +115,10 @@ impl Sink for PartitionCommitSink {
         marking.run(&folders, &reached).and(published)
     }
 
+    fn hides_committed_rows(&self) -> bool {
+        self.files.hides_committed_rows()
+    }
+
     fn conclude(&self, scope: &CommitScope) -> Result<(), ConnectorError> {
         self.files.conclude(scope)
     }
@@ -152,6 +156,10 @@ impl SinkWriter for ReportingWriter {
 
     fn debloat(&mut self, target: Duration) {
         self.files.debloat(target);
+    }
+
+    fn memory_bytes(&self) -> usize {
+        self.files.memory_bytes()
     }
 
     fn poll(&mut self, now_ms: u64) -> Result<Readiness, ConnectorError> {

@@ -123,6 +123,7 @@ fn a_partition_with_a_lost_upload_is_marked_only_when_a_user_accepts_that() {
     let mut writers = [fixture.writer(1, 0), fixture.writer(1, 1)];
     writers[0].write(&rows(0, &["a"])).unwrap();
     let committables = writers.map(|mut writer| prepare(&mut *writer, 1)).concat();
+    let committables = crate::sink::tests::without_copies(committables);
     fixture.sink.commit(CheckpointId(1), &committables).unwrap();
     // Neither the upload nor its object is left.
     fixture.recover(2, None);

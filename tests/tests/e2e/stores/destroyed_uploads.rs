@@ -1,8 +1,8 @@
-//! MinIO destroys an upload if a worker dies while it commits. The job discards that checkpoint, and writes its rows again.
+//! MinIO destroys an upload if a worker dies while it commits. The commit repeats that upload, and the job runs on.
 
 use anyhow::{Result, ensure};
 use std::path::PathBuf;
-use std::time::Instant;
+use std::time::{Duration, Instant};
 use test_kit::cluster::{Cluster, Options};
 use test_kit::output::check_numbers_job;
 use test_kit::s3::OwnMinio;
@@ -12,13 +12,13 @@ use test_kit::wait::LATER;
 
 #[test]
 #[ignore = "needs MinIO"]
-fn a_job_writes_the_rows_of_lost_parts_again() -> Result<()> {
+fn an_upload_with_lost_parts_is_repeated() -> Result<()> {
     check("lost-parts", "part.*.meta")
 }
 
 #[test]
 #[ignore = "needs MinIO"]
-fn a_job_writes_the_rows_of_lost_uploads_again() -> Result<()> {
+fn a_lost_upload_is_repeated() -> Result<()> {
     check("lost-uploads", "xl.meta")
 }
 
@@ -30,21 +30,20 @@ fn check(name: &str, lost_files: &str) -> Result<()> {
     let remote = Numbers {
         raw: PathBuf::from(bucket.url("raw")),
         windows: PathBuf::from(bucket.url("windows")),
-        // A sink that cannot retract rows does not make the job wait.
-        printed: true,
         ..local.clone()
     };
     let id = cluster.submit_running(&remote.sql())?;
     cluster.wait_checkpoints(&id, 2)?;
     // Without a pause, because an upload is committed within milliseconds.
     let began = Instant::now();
-    while !(cluster.exceptions(&id)?.to_string()).contains("has lost the upload") {
-        ensure!(began.elapsed() < LATER, "no destroyed upload is reported");
+    while began.elapsed() < Duration::from_secs(3) {
         minio.destroy_uploads(lost_files)?;
     }
     cluster.wait_state(&id, "FINISHED", LATER)?;
     let exceptions = cluster.exceptions(&id)?.to_string();
-    ensure!(exceptions.contains("is discarded"), "{exceptions}");
+    ensure!(!exceptions.contains("is discarded"), "{exceptions}");
+    let hidden = bucket.list("raw/.")?;
+    ensure!(hidden.is_empty(), "copies are left: {hidden:?}");
     bucket.download("raw/", &local.raw)?;
     bucket.download("windows/", &local.windows)?;
     check_numbers_job(&local)?;

@@ -5,7 +5,7 @@
 //! commit adds the pieces to the open files in a *ledger* there, and merges a file's pieces when the file is due.
 //!
 //! ```text
-//! .staged-<job>/.<attempt>-<sink>-<subtask>-<n>    a writer's piece
+//! .staged-<job>/.<attempt>-<sink>-<subtask>-<n>    a writer's piece, or the copy of an upload
 //! .staged-<job>/.<attempt>-merged-<n>              a piece that replaces many small ones
 //! .staged-<job>/ledger/.<version>                  the ledger; the highest version counts
 //! ```
@@ -130,6 +130,10 @@ impl Sink for RollingSink {
             self.staging(job)?.commit(scope, &reports)?;
         }
         published
+    }
+
+    fn hides_committed_rows(&self) -> bool {
+        self.output.rolling.is_some_and(|policy| policy.has_intervals())
     }
 
     fn conclude(&self, scope: &CommitScope) -> Result<(), ConnectorError> {

@@ -225,11 +225,11 @@ fn an_upload_that_was_not_run_goes_with_the_next() {
 }
 
 #[test]
-fn an_upload_that_no_longer_exists_is_lost() {
+fn an_upload_without_a_copy_that_no_longer_exists_is_lost() {
     let harness = SinkHarness::new(Some("memory://"), &[]);
     let mut writer = harness.writer(1, 0);
     writer.write(&rows(0..1)).unwrap();
-    let committables = prepare(&mut *writer, 1);
+    let committables = without_copies(prepare(&mut *writer, 1));
     harness.sink.commit(CheckpointId(1), &committables).unwrap();
     harness.recover(2, None);
     let error = harness.sink.commit(CheckpointId(1), &committables).unwrap_err();

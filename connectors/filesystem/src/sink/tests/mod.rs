@@ -73,10 +73,10 @@ impl SinkHarness {
 
     /// Visible names with their content.
     pub(crate) fn visible(&self) -> BTreeMap<String, String> {
-        if self.path.starts_with("memory://") {
-            return objects(&self.path);
-        }
-        let mut all = self.all();
+        let mut all = match self.path.starts_with("memory://") {
+            true => objects(&self.path),
+            false => self.all(),
+        };
         all.retain(|name, _| !name.starts_with('.'));
         all
     }
@@ -147,6 +147,17 @@ pub(crate) fn rows(ids: std::ops::Range<i64>) -> RecordBatch {
 
 pub(crate) fn prepare(writer: &mut dyn SinkWriter, checkpoint: u64) -> Vec<Committable> {
     writer.prepare(CheckpointId(checkpoint)).unwrap()().unwrap()
+}
+
+/// The committables as release 0.5.0 wrote them.
+pub(crate) fn without_copies(mut committables: Vec<Committable>) -> Vec<Committable> {
+    for committable in &mut committables {
+        if let Ok(serde_json::Value::Object(mut record)) = serde_json::from_slice(&committable.data) {
+            record.remove("copy");
+            committable.data = serde_json::to_vec(&record).unwrap();
+        }
+    }
+    committables
 }
 
 /// For a job with an interval of a second, whose budget starts at 256 KiB.

@@ -42,13 +42,16 @@ fn hidden_files_are_renamed_once_and_abandoned_ones_are_removed() {
     for committables in [&first, &first, &second] {
         harness.sink.commit(CheckpointId(2), committables).unwrap();
     }
-    assert_eq!(harness.content(), "3,\n1,\n2,\"a,2\"\n");
+    assert_eq!(
+        String::from_iter(objects(&harness.path).into_values()),
+        "3,\n1,\n2,\"a,2\"\n"
+    );
 
     // What HDFS's client leaves of a file that it has not closed.
     let unclosed = location.join(&format!(".{}.tmp.1", hidden[0])).unwrap();
     futures::executor::block_on(location.store.put(&unclosed, "x".into())).unwrap();
     harness.recover(2, Some(1));
-    assert_eq!(harness.content(), "1,\n");
+    assert_eq!(String::from_iter(objects(&harness.path).into_values()), "1,\n");
     assert!(names()[0].starts_with("part-"));
     let error = harness.sink.commit(CheckpointId(3), &third).unwrap_err();
     assert!(

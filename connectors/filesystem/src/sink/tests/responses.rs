@@ -6,12 +6,12 @@ use crate::sink::names::WriterNames;
 use holdfast_base::testing::test_table;
 use holdfast_common::config::Configuration;
 use holdfast_common::{AttemptId, CheckpointId};
-use holdfast_dataflow::connector::{CommitScope, ConnectorErrorKind, Sink};
+use holdfast_dataflow::connector::{Committable, ConnectorErrorKind, Sink};
 use holdfast_storage::StoreSettings;
 use std::io::{BufRead, BufReader, Read, Write};
 use std::net::TcpListener;
-use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, Mutex};
 
 const S3: &str = "s3://b/out";
 const VERSION_HEADERS: &str = "ETag: \"1\"\r\nLast-Modified: Mon, 01 Jan 2024 00:00:00 GMT";
@@ -97,16 +97,27 @@ fn a_recovery_ends_although_the_store_ignores_the_offset_of_a_listing() {
     assert!(CONTINUED.load(Ordering::SeqCst));
 }
 
-/// Each store refuses to complete an upload twice, in the words of its documentation.
-#[test]
-fn an_upload_that_the_store_is_still_completing_is_not_called_lost() {
+fn refusal(status: u16, code: &str) -> (u16, String) {
+    (status, format!("<Error><Code>{code}</Code></Error>"))
+}
+
+/// The committable of a file with two rows, as if it had been prepared at `path`.
+fn prepared_at(path: &str) -> Vec<Committable> {
     let harness = SinkHarness::new(Some("memory://"), &[]);
     let mut writer = harness.writer(1, 0);
     writer.write(&rows(0..2)).unwrap();
-    let committables = prepare(&mut *writer, 1);
-    harness.sink.commit(CheckpointId(1), &committables).unwrap();
+    let mut committables = prepare(&mut *writer, 1);
+    let record = String::from_utf8_lossy(&committables[0].data).replace(&harness.path, path);
+    committables[0].data = record.into();
+    committables
+}
+
+/// Each store refuses a lost upload in the words of its documentation.
+#[test]
+fn a_lost_upload_is_repeated_only_if_the_store_has_its_copy_and_no_object() {
     for (path, status, no_upload, no_object) in [
         (S3, 404, "NoSuchUpload", "NoSuchKey"),
+        (S3, 400, "InvalidPart", "NoSuchKey"),
         ("gs://b/out", 404, "NoSuchUpload", "NoSuchKey"),
         (
             "abfs://b@a.dfs.core.windows.net/out",
@@ -115,72 +126,45 @@ fn an_upload_that_the_store_is_still_completing_is_not_called_lost() {
             "BlobNotFound",
         ),
     ] {
-        let is_complete = Arc::new(AtomicBool::new(false));
-        let (content, has_object) = (harness.content(), is_complete.clone());
-        let sink = sink(path, move |request| {
-            let is_completion = request.contains("uploadId=") || request.contains("comp=blocklist");
-            match (is_completion, has_object.load(Ordering::SeqCst)) {
-                (true, _) => (status, format!("<Error><Code>{no_upload}</Code></Error>")),
-                (false, false) => (404, format!("<Error><Code>{no_object}</Code></Error>")),
-                (false, true) => (200, content.clone()),
-            }
-        });
-        let error = sink.commit(CheckpointId(1), &committables).unwrap_err();
-        assert!(
-            error.kind == ConnectorErrorKind::Io && error.message.contains("may still be completing it"),
-            "{error}"
-        );
-        is_complete.store(true, Ordering::SeqCst);
-        assert_eq!(sink.commit(CheckpointId(1), &committables), Ok(()), "{path}");
-    }
-}
-
-#[test]
-fn an_upload_without_its_parts_is_lost_only_if_the_store_has_no_object() {
-    let harness = SinkHarness::new(Some("memory://"), &[]);
-    let mut writer = harness.writer(1, 0);
-    writer.write(&rows(0..2)).unwrap();
-    let committables = prepare(&mut *writer, 1);
-    harness.sink.commit(CheckpointId(1), &committables).unwrap();
-    let missing = "<Error><Code>NoSuchKey</Code></Error>".to_owned();
-    for (object, expected) in [
-        (
-            (404, missing),
-            Err(ConnectorErrorKind::TransactionLost { is_partial: false }),
-        ),
-        ((404, "a proxy's page".to_owned()), Err(ConnectorErrorKind::Io)),
-        ((200, harness.content()), Ok(())),
-    ] {
-        let sink = sink(S3, move |request| match request.contains("uploadId=") {
-            true => (400, "<Error><Code>InvalidPart</Code></Error>".to_owned()),
-            false => object.clone(),
-        });
-        let result = sink.commit(CheckpointId(1), &committables);
-        assert_eq!(result.map_err(|error| error.kind), expected);
-    }
-}
-
-#[test]
-fn an_upload_that_minio_no_longer_knows_is_lost_unless_its_commit_may_be_old() {
-    let harness = SinkHarness::new(Some("memory://"), &[]);
-    let mut writer = harness.writer(1, 0);
-    writer.write(&rows(0..2)).unwrap();
-    let mut committables = prepare(&mut *writer, 1);
-    let mut record: serde_json::Value = serde_json::from_slice(&committables[0].data).unwrap();
-    record["upload"] =
-        "MDgxODVkYjQtM2EyZC00NzlmLTk3N2ItYjdlMGJhODE3MmIyLmJmNzU3MGY5LThjMWEtNDkxMS1iZmYyLWY4YWM5ZGNhZjExOA"
-            .into();
-    committables[0].data = record.to_string().into();
-    let sink = sink(S3, |request| match request.contains("uploadId=") {
-        true => (404, "<Error><Code>NoSuchUpload</Code></Error>".to_owned()),
-        false => (404, "<Error><Code>NoSuchKey</Code></Error>".to_owned()),
-    });
-    let lost = ConnectorErrorKind::TransactionLost { is_partial: false };
-    for (is_newest, expected) in [(true, lost), (false, ConnectorErrorKind::Io)] {
-        let scope = CommitScope {
-            is_newest,
-            ..CommitScope::default()
-        };
-        assert_eq!(sink.commit_in(&scope, &committables).unwrap_err().kind, expected);
+        let (missing, found) = (refusal(404, no_object), (200, "0,\"a,0\"\n1,\n".to_owned()));
+        let of_proxy = (404, "a proxy's page".to_owned());
+        for (object, copy, is_repeated, is_done) in [
+            (&missing, &found, true, false),
+            (&found, &found, false, true),
+            (&missing, &missing, false, true),
+            (&of_proxy, &found, false, false),
+            (&missing, &of_proxy, false, false),
+        ] {
+            let requests = Arc::new(Mutex::new(Vec::new()));
+            let (object, copy, seen) = (object.clone(), copy.clone(), requests.clone());
+            let sink = sink(path, move |request| {
+                let mut seen = seen.lock().unwrap();
+                seen.push(request.to_owned());
+                let is_read = request.starts_with("GET") || request.starts_with("HEAD");
+                match (is_read, request.contains("staged")) {
+                    _ if seen.len() == 1 => refusal(status, no_upload),
+                    (true, true) => copy.clone(),
+                    (true, false) => object.clone(),
+                    // The test ends at the first write after the completion: the new upload, or the copy's deletion.
+                    (false, _) => refusal(400, "Refused"),
+                }
+            });
+            let error = sink.commit(CheckpointId(1), &prepared_at(path)).unwrap_err();
+            let text = format!("{error} after {:?}", requests.lock().unwrap());
+            assert_eq!(error.kind, ConnectorErrorKind::Io, "{text}");
+            assert_eq!(error.message.contains("delete"), is_done, "{text}");
+            // Azure begins an upload without a request, and so first reads a range of the copy.
+            let reads_of_copy = requests
+                .lock()
+                .unwrap()
+                .iter()
+                .filter(|r| r.starts_with("GET") && r.contains("staged"))
+                .count();
+            assert_eq!(
+                error.message.contains("begin the upload") || reads_of_copy > 1,
+                is_repeated,
+                "{text}"
+            );
+        }
     }
 }
