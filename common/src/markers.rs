@@ -31,6 +31,9 @@ pub const STANDBY_PROMOTED: &str = "standby is promoted";
 /// A job gives up a checkpoint. `checkpoint N` comes before it.
 pub const NOT_RESTORABLE: &str = "cannot be restored";
 
+/// Why a job whose fallback is otherwise exact waits for a user. The sink's name comes before it.
+pub const REPLACES_VISIBLE_FILES: &str = "would replace visible files";
+
 /// A follower has found the leader's port closed.
 pub const LEADER_GONE: &str = "the leader's process is gone";
 

@@ -5,6 +5,7 @@ use crate::compatibility::table::takes_upserts;
 use crate::connector::{ConnectorError, ConnectorRegistry, SplitState};
 use crate::graph::{JobGraph, OperatorNode};
 use crate::operator::{DependsOn, OperatorSpec};
+use holdfast_common::markers::REPLACES_VISIBLE_FILES;
 use std::collections::BTreeMap;
 
 /// The input that a job reads again when it goes back past damaged checkpoints.
@@ -35,6 +36,8 @@ pub struct Rewind {
     pub sources: BTreeMap<String, Replay>,
     /// It repeats no more than any restart may, so that the clock and random values matter no more than there.
     pub is_short: bool,
+    /// The skipped checkpoints are known to have no output.
+    pub is_without_output: bool,
 }
 
 /// Why the result would not be exact, one sentence for each reason. Asks the sources, and so may block.
@@ -42,11 +45,15 @@ pub struct Rewind {
 pub fn obstacles(graph: &JobGraph, registry: &dyn ConnectorRegistry, rewind: &Rewind) -> Vec<String> {
     let mut found = Vec::new();
     for (_, table) in graph.sinks() {
-        if !registry
-            .sink(table)
-            .is_ok_and(|sink| sink.properties().retracts_output)
-        {
-            let (name, connector) = (&table.name, &table.connector);
+        let (name, connector) = (&table.name, &table.connector);
+        let properties = registry.sink(table).ok().map(|sink| sink.properties());
+        if let Some(retracting) = properties.filter(|sink| sink.retracts_output) {
+            if retracting.commits && !rewind.is_without_output {
+                found.push(format!(
+                    "sink '{name}' ({connector}) {REPLACES_VISIBLE_FILES}, so a loader that has taken them gets their rows twice"
+                ));
+            }
+        } else {
             let keys = match takes_upserts(table) {
                 true => ", and may keep keys that the job does not write again",
                 false => "",

@@ -17,13 +17,35 @@ CREATE TABLE topic (n BIGINT) WITH ('connector' = 'kafka', 'topic' = 't', 'forma
 ";
 
 /// Of a job that knows nothing of what it has read.
-fn obstacles_of(statements: &str, is_short: bool) -> String {
+fn obstacles_of(statements: &str, is_short: bool, is_without_output: bool) -> String {
     let (directory, registry) = (tempfile::tempdir().unwrap(), holdfast_connectors::registry());
     let script = TABLES.replace("DIR", directory.path().to_str().unwrap()) + statements;
     let graph = holdfast_sql::plan(&script, &Configuration::new(), registry.as_ref()).unwrap();
     let nodes = graph.vertices.iter().flat_map(|vertex| &vertex.chain);
     let sources = nodes.map(|node| (node.uid.clone(), Replay::default())).collect();
-    obstacles(&graph, registry.as_ref(), &Rewind { sources, is_short }).join("; ")
+    obstacles(
+        &graph,
+        registry.as_ref(),
+        &Rewind {
+            sources,
+            is_short,
+            is_without_output,
+        },
+    )
+    .join("; ")
+}
+
+#[test]
+fn a_fallback_does_not_replace_visible_files_by_itself() {
+    let found = obstacles_of("INSERT INTO files SELECT n FROM numbers", true, false);
+    assert!(
+        found.contains("sink 'files' (filesystem) would replace visible files"),
+        "{found}"
+    );
+    assert_eq!(
+        obstacles_of("INSERT INTO nowhere SELECT n FROM numbers", true, false),
+        ""
+    );
 }
 
 #[test]
@@ -62,7 +84,7 @@ fn only_a_job_with_an_exact_result_has_no_obstacle() {
         (random, true, ""),
         (expiring, false, "its state expires"),
     ] {
-        let found = obstacles_of(statements, is_short);
+        let found = obstacles_of(statements, is_short, true);
         assert!(
             found.contains(expected) && found.is_empty() == expected.is_empty(),
             "{statements}: {found}"

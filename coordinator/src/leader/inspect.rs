@@ -185,8 +185,15 @@ async fn obstacles(
     }
     let triggered_ms = |id: CheckpointId| job.checkpoints.get(&id).map(|c| c.triggered_ms);
     let span = restorable.and_then(triggered_ms).zip(triggered_ms(search.newest));
+    let mut skipped = restorable.unwrap_or_default().0 + 1..=search.newest.0;
+    let has_no_output = |id| {
+        job.checkpoints
+            .get(&CheckpointId(id))
+            .is_some_and(|c| !c.needs_commit)
+    };
     let mut rewind = Rewind {
         is_short: span.is_some_and(|(from_ms, to_ms)| to_ms.saturating_sub(from_ms) <= SHORT_REWIND_MS),
+        is_without_output: skipped.all(has_no_output),
         ..Rewind::default()
     };
     let manifest_of = |id: CheckpointId| inventory.manifests.get(&id)?.as_ref().ok().cloned();

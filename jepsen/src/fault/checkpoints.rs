@@ -9,7 +9,7 @@ use crate::env::{OBJECTS, SHARED};
 use crate::plan::Target;
 use crate::seed::Stream;
 use anyhow::{Context, Result};
-use holdfast_common::markers::NOT_RESTORABLE;
+use holdfast_common::markers::{NOT_RESTORABLE, REPLACES_VISIBLE_FILES};
 use serde_json::Value;
 use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
@@ -62,6 +62,9 @@ pub(super) fn flip(tools: &FaultContext, target: &Target, at: u64) -> Result<Out
     let heal = move || {
         own.cluster.start_node(&victim.worker, Start::default())?;
         let was_found = was_found(&own, &victim.job, victim.checkpoint);
+        if was_found == Some(true) {
+            accept_fallback(&own, &victim.job);
+        }
         // A job that cannot go back exactly waits for this. One that has gone back may have deleted the file.
         match disk::flip(&flipped) {
             Err(error) if !is_missing(&error) => Err(error),
@@ -162,6 +165,34 @@ fn choose(files: Vec<(PathBuf, u64)>, random: &mut Stream) -> Option<(PathBuf, u
         false => &parts,
     };
     random.pick(wanted).cloned()
+}
+
+/// Lets a job replace its visible files, if its fallback is otherwise exact. A job that is not asked in time resumes when the bit
+/// is flipped back.
+pub(super) fn accept_fallback(tools: &FaultContext, job: &str) {
+    let end = Instant::now() + FOUND;
+    while Instant::now() < end {
+        let details = tools
+            .cluster
+            .ask(&format!("/v1/jobs/{job}"), ANSWER)
+            .unwrap_or_default();
+        if details["state"] == "RUNNING" {
+            return;
+        }
+        let damage = &details["damage"];
+        if let Some(obstacles) = damage["obstacles"].as_array() {
+            let is_exact = obstacles
+                .iter()
+                .all(|text| text.to_string().contains(REPLACES_VISIBLE_FILES));
+            let from = damage["restorable"].as_u64().filter(|_| is_exact);
+            if let Some((from, leader)) = from.zip(tools.cluster.leader()) {
+                let path = format!("/v1/jobs/{job}/checkpoints/restore?from={from}");
+                let _ = tools.cluster.rest(&leader, "POST", &path, ANSWER);
+            }
+            return;
+        }
+        std::thread::sleep(Duration::from_millis(50));
+    }
 }
 
 /// Whether an attempt has come upon the damage; `None` if no coordinator answers.

@@ -1,7 +1,7 @@
 //! Faults in the middle of a step of keyed state: a lazy load, a compaction, a standby's copying. Such a step lasts
 //! milliseconds, so a worker is started with a crash point in it.
 
-use super::checkpoints::{is_missing, manifest_file, newest};
+use super::checkpoints::{accept_fallback, is_missing, manifest_file, newest};
 use super::process::{installed, start_all};
 use super::recovery::wait;
 use super::{FaultContext, Outcome, skipped};
@@ -151,6 +151,9 @@ pub(super) fn damage_loading(tools: &FaultContext, target: &Target, at: u64) -> 
         return Ok(installed(vec![worker], detail, || Ok(Some(false)), Some(lease)));
     };
     let is_found = wait(tools, REACHED, || outcome_of_damage(tools, &object)).unwrap_or(false);
+    if is_found {
+        accept_fallback(tools, &object.job);
+    }
     flip_if_there(&bit)?;
     // One more may be under way. If no coordinator answers, any later one may have named the object.
     let last = latest(tools, &object.job).map_or(object.checkpoint + 100, |latest| latest + 1);

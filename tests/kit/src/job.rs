@@ -256,6 +256,29 @@ impl Cluster {
         self.rest().get(&format!("/v1/jobs/{}/exceptions", id.0), SOON)
     }
 
+    /// Lets a job replace its visible files, if it asks for that and for nothing else. Returns whether it has asked.
+    pub fn accept_fallback(&self, id: &JobId) -> Result<bool> {
+        let details = self
+            .rest()
+            .get(&format!("/v1/jobs/{}", id.0), crate::wait::SOON)?;
+        let Some(obstacles) = details["damage"]["obstacles"].as_array() else {
+            return Ok(false);
+        };
+        let is_exact = |text: &Value| {
+            text.to_string()
+                .contains(holdfast_common::markers::REPLACES_VISIBLE_FILES)
+        };
+        anyhow::ensure!(
+            obstacles.iter().all(is_exact),
+            "the fallback is not exact: {obstacles:?}"
+        );
+        let from = details["damage"]["restorable"].as_u64();
+        let from = from.map_or_else(|| "nothing".to_owned(), |from| from.to_string());
+        self.cli(&["checkpoints", "restore", &id.0, "--from", &from])?
+            .expect_code(0)?;
+        Ok(true)
+    }
+
     /// `GET /v1/jobs/:id/checkpoints`, as JSON.
     ///
     /// # Errors

@@ -1,4 +1,4 @@
-//! A flipped byte in the newest checkpoint: its checksum tells, the previous one is used, users hear of it.
+//! A flipped byte in the newest checkpoint: its checksum tells, and a user accepts the previous one.
 
 use anyhow::{Context, Result, ensure};
 use std::path::{Path, PathBuf};
@@ -87,6 +87,9 @@ fn falls_back(cluster: &mut Cluster, ending: &str) -> Result<()> {
     );
     println!("    damaged {damaged} files of checkpoint {newest}");
     cluster.up()?;
+    wait::until_true("the question before visible files are replaced", LATER, || {
+        cluster.accept_fallback(&id)
+    })?;
     cluster.wait_running(&id)?;
     let told = wait::until("the damaged checkpoint among the exceptions", SOON, || {
         let exceptions = cluster.exceptions(&id)?.to_string();

@@ -172,6 +172,7 @@ fn a_shared_object_that_is_corrupt_costs_no_more_than_the_way_back_to_the_indepe
         cluster.up()?;
         // A later checkpoint is retained too, and is the better choice if it is older than the object.
         let restored: u64 = wait::until("the fallback", LATER, || {
+            cluster.accept_fallback(&counting.job)?;
             let exceptions = cluster.exceptions(&counting.job)?.to_string();
             let rest = exceptions.split_once("restores checkpoint ");
             Ok(rest.and_then(|(_, rest)| rest.split_once(',')?.0.parse().ok()))
@@ -189,7 +190,7 @@ fn a_shared_object_that_is_corrupt_costs_no_more_than_the_way_back_to_the_indepe
 }
 
 #[test]
-fn a_job_without_a_whole_checkpoint_starts_anew_only_while_its_input_is_there() {
+fn a_job_without_a_whole_checkpoint_is_exact_only_while_its_input_is_there() {
     with_cluster("damage-all", options(), |cluster| {
         let counting = Counting::start(cluster, "100 ms")?;
         let id = counting.job.0.as_str();
@@ -199,7 +200,10 @@ fn a_job_without_a_whole_checkpoint_starts_anew_only_while_its_input_is_there() 
             .expect_code(1)?;
         counting.lose_all(cluster)?;
         cluster.up()?;
-        counting.wait_exception(cluster, "starts without state: its sinks retract")?;
+        wait::until_true("the question before visible files are replaced", LATER, || {
+            cluster.accept_fallback(&counting.job)
+        })?;
+        counting.wait_exception(cluster, "starts without state")?;
         cluster.wait_checkpoints(&counting.job, 2)?;
         counting.wait_counts(|_| 1)?;
 
@@ -233,7 +237,7 @@ fn a_job_without_a_whole_checkpoint_starts_anew_only_while_its_input_is_there() 
         cluster
             .cli(&["checkpoints", "restore", id, "--from", "nothing"])?
             .expect_code(0)?;
-        counting.wait_exception(cluster, "a user has accepted")?;
+        counting.wait_exception(cluster, "gets their rows twice; source")?;
         add_file(&counting.input, "last.csv", KEYS)?;
         counting.wait_counts(|key| 1 + u64::from(key < KEYS - 1))
     });

@@ -6,6 +6,7 @@ use super::keyed::KeyedQueries;
 use super::shape::ClusterSpec;
 use super::trace;
 use holdfast_common::config::Configuration;
+use holdfast_common::markers::REPLACES_VISIBLE_FILES;
 use holdfast_common::{JobId, NodeId};
 use holdfast_machine::command::{Command, Proposal, Response};
 use holdfast_machine::state::JobStatus;
@@ -16,6 +17,20 @@ use test_kit::script::Numbers;
 use tokio::sync::oneshot;
 
 type Answer = oneshot::Receiver<Result<AppliedProposal, ProposeError>>;
+
+/// `None` if no coordinator leads.
+fn propose(now_ms: u64, ids: &[NodeId], command: Command) -> Option<Answer> {
+    let leads = |id: &&NodeId| {
+        let metrics = testing::node(**id).and_then(|node| node.metrics());
+        metrics.is_some_and(|m| m.leadership.is_leader)
+    };
+    let node = ids.iter().find(leads).and_then(|id| testing::node(*id))?;
+    Some(node.propose(Proposal {
+        proposed_ms: super::determinism::EPOCH_MS + now_ms,
+        session: None,
+        command,
+    }))
+}
 
 /// A job and how far its submission is.
 pub struct Submission {
@@ -111,7 +126,7 @@ impl Submission {
     /// Advances the submission.
     pub fn act(&mut self, now_ms: u64, ids: &[NodeId], observer: &mut Observer) {
         if self.submitted {
-            return;
+            return self.accept_fallback(now_ms, ids, observer);
         }
         if let Some(waiting) = &mut self.waiting {
             match waiting.try_recv() {
@@ -138,19 +153,31 @@ impl Submission {
         if now_ms < self.next_try_ms {
             return;
         }
-        let leads = |id: &&NodeId| {
-            let metrics = testing::node(**id).and_then(|node| node.metrics());
-            metrics.is_some_and(|m| m.leadership.is_leader)
-        };
-        let Some(node) = ids.iter().find(leads).and_then(|id| testing::node(*id)) else {
+        self.waiting = propose(now_ms, ids, self.command.clone());
+        self.tries += u64::from(self.waiting.is_some());
+    }
+
+    /// Lets the job replace its visible files after a fault has corrupted a checkpoint, as its user would.
+    fn accept_fallback(&mut self, now_ms: u64, ids: &[NodeId], observer: &Observer) {
+        let Some(job) = observer.newest().and_then(|state| state.jobs.get(&self.job)) else {
             return;
         };
-        self.tries += 1;
-        self.waiting = Some(node.propose(Proposal {
-            proposed_ms: super::determinism::EPOCH_MS + now_ms,
-            session: None,
-            command: self.command.clone(),
-        }));
+        let asks = job.blocked.fallback().is_some_and(|fallback| {
+            let mut obstacles = fallback.obstacles.iter();
+            fallback.is_waiting() && obstacles.all(|obstacle| obstacle.contains(REPLACES_VISIBLE_FILES))
+        });
+        if asks && now_ms >= self.next_try_ms {
+            self.next_try_ms = now_ms + 50;
+            let checkpoint = job.latest_restorable().map(|c| c.id);
+            self.waiting = propose(
+                now_ms,
+                ids,
+                Command::AcceptRestore {
+                    job: self.job,
+                    checkpoint,
+                },
+            );
+        }
     }
 
     /// The job's status, as the newest state has it.
