@@ -104,6 +104,9 @@ pub enum CheckpointsCommand {
         /// Delete them, unless they are still needed; a failed job can then no longer be resumed from its checkpoints
         #[arg(long)]
         delete: bool,
+        /// Also give up the job's last commit; the rows that it has not committed yet are lost
+        #[arg(long, requires_all = ["id", "delete"])]
+        give_up_commit: bool,
         /// Which cluster
         #[command(flatten)]
         target: ClusterTarget,

@@ -237,8 +237,14 @@ pub async fn checkpoints(args: &CheckpointsArgs) -> Result<Exit, CliError> {
         Some(CheckpointsCommand::Fsck { id, target }) => {
             return crate::commands::damage::fsck(id.as_deref(), target).await;
         }
-        Some(CheckpointsCommand::Leftovers { id, delete, target }) => {
-            return crate::commands::leftovers::leftovers(id.as_deref(), *delete, target).await;
+        Some(CheckpointsCommand::Leftovers {
+            id,
+            delete,
+            give_up_commit,
+            target,
+        }) => {
+            return crate::commands::leftovers::leftovers(id.as_deref(), *delete, *give_up_commit, target)
+                .await;
         }
         Some(CheckpointsCommand::Restore { from, job }) => {
             return crate::commands::damage::restore(job, from).await;

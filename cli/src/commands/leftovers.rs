@@ -15,6 +15,7 @@ use serde_json::json;
 pub(super) async fn leftovers(
     job: Option<&str>,
     deletes: bool,
+    gives_up_commit: bool,
     target: &ClusterTarget,
 ) -> Result<Exit, CliError> {
     let client = connect::connect(target)?;
@@ -24,7 +25,12 @@ pub(super) async fn leftovers(
     };
     let found = match (&job, deletes) {
         (Some(job), true) => {
-            let objects = delete(&client, job).await?;
+            let query = if gives_up_commit {
+                "?give-up-commit=true"
+            } else {
+                ""
+            };
+            let objects = delete(&client, &format!("{job}{query}")).await?;
             let slots = delete(&client, &format!("{job}{SLOTS_SUFFIX}")).await?;
             std::iter::once(objects)
                 .chain((slots.objects > 0).then_some(slots))

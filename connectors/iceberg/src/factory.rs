@@ -208,6 +208,10 @@ impl Sink for IcebergSink {
         Err(not_built(&self.0))
     }
 
+    fn hides_committed_rows(&self) -> bool {
+        self.0.commit_interval().is_some()
+    }
+
     fn conclude(&self, scope: &CommitScope) -> Result<(), ConnectorError> {
         #[cfg(feature = "iceberg")]
         {

@@ -1,7 +1,7 @@
 //! Deletes the checkpoints that cancelled jobs keep by default, once they have expired.
 
 use super::damage::cluster_of;
-use super::leftovers::delete_job;
+use super::leftovers::{DeleteQuery, delete_job};
 use super::{Api, ApiError};
 use holdfast_common::JobId;
 use holdfast_common::clock::{UnixMillis, millis};
@@ -32,7 +32,7 @@ pub(super) async fn expire_checkpoints(api: Arc<Api>) {
 async fn expire(api: &Api) -> Result<(), ApiError> {
     let due = expired(&api.deps.handle.state(), api.deps.clock.now_ms());
     for job in due {
-        let deleted = delete_job(api, cluster_of(&api.moment())?, job).await?;
+        let deleted = delete_job(api, cluster_of(&api.moment())?, job, DeleteQuery::default()).await?;
         if deleted.kept_because.is_none() {
             tracing::info!(%job, bytes = deleted.bytes, "deleted the expired checkpoints of a cancelled job");
         }

@@ -9,13 +9,14 @@ use super::replication_slots;
 use super::user_code::unused_artifacts;
 use super::{Api, ApiError, ApiState, JsonResult};
 use axum::Json;
-use axum::extract::{Path, State};
+use axum::extract::{Path, Query, State};
 use holdfast_common::limits::STORAGE_DELETE_OBJECTS_MAX;
 use holdfast_common::{ClusterId, JobId, generation, layout};
 use holdfast_coordinator::recovery::{records, takeover};
 use holdfast_machine::Command;
 use holdfast_machine::recovery::JobRecord;
 use holdfast_rest::model::{Leftover, Leftovers, SLOTS_SUFFIX, UNUSED_ARTIFACTS};
+use serde::Deserialize;
 use std::collections::BTreeMap;
 
 /// Paths with their sizes in bytes.
@@ -56,6 +57,7 @@ fn of_job(
     id: JobId,
     recorded: Option<u64>,
     objects: &[(String, u64)],
+    query: DeleteQuery,
 ) -> Leftover {
     let job = state.jobs.get(&id);
     let is_of_lost_cluster = recorded.is_some_and(|position| generation::of(position) < state.generation());
@@ -63,6 +65,7 @@ fn of_job(
         None if is_of_lost_cluster || (state.takeover.is_some() && !state.serves_clients()) => {
             Some("`holdfast recover` has yet to recover it".to_owned())
         }
+        _ if query.gives_up_commit => state.reason_to_keep_without_commit(id),
         _ => state.reason_to_keep(id),
     };
     Leftover {
@@ -87,7 +90,13 @@ pub(super) async fn list(State(api): ApiState) -> JsonResult<Leftovers> {
     let mut leftovers = Vec::new();
     for (id, objects) in &by_job {
         if state.jobs.get(id).is_none_or(|job| job.status.is_terminal()) {
-            leftovers.push(of_job(&state, *id, recorded.get(id).copied(), objects));
+            leftovers.push(of_job(
+                &state,
+                *id,
+                recorded.get(id).copied(),
+                objects,
+                DeleteQuery::default(),
+            ));
         }
     }
     leftovers.extend(replication_slots::list(&api).await);
@@ -98,14 +107,25 @@ pub(super) async fn list(State(api): ApiState) -> JsonResult<Leftovers> {
     Ok(Json(Leftovers { leftovers }))
 }
 
+#[derive(Clone, Copy, Default, Deserialize)]
+pub(super) struct DeleteQuery {
+    /// Also deletes a checkpoint whose output is not committed yet.
+    #[serde(default, rename = "give-up-commit")]
+    gives_up_commit: bool,
+}
+
 /// `DELETE /v1/checkpoints/leftovers/:id`. Responds with what it has deleted, or with the reason why that is kept.
-pub(super) async fn delete(State(api): ApiState, Path(id): Path<String>) -> JsonResult<Leftover> {
+pub(super) async fn delete(
+    State(api): ApiState,
+    Path(id): Path<String>,
+    Query(query): Query<DeleteQuery>,
+) -> JsonResult<Leftover> {
     api.deps.handle.read_index().await?;
     let cluster = cluster_of(&api.moment())?;
     let leftover = match (id.as_str(), id.strip_suffix(SLOTS_SUFFIX)) {
         (UNUSED_ARTIFACTS, _) => delete_artifacts(&api, cluster).await?,
         (_, Some(job)) => replication_slots::delete(&api, job_id(job)?).await,
-        (job, None) => delete_job(&api, cluster, job_id(job)?).await?,
+        (job, None) => delete_job(&api, cluster, job_id(job)?, query).await?,
     };
     if leftover.kept_because.is_none() && leftover.objects > 0 {
         tracing::info!(
@@ -118,7 +138,12 @@ pub(super) async fn delete(State(api): ApiState, Path(id): Path<String>) -> Json
     Ok(Json(leftover))
 }
 
-pub(super) async fn delete_job(api: &Api, cluster: ClusterId, id: JobId) -> Result<Leftover, ApiError> {
+pub(super) async fn delete_job(
+    api: &Api,
+    cluster: ClusterId,
+    id: JobId,
+    query: DeleteQuery,
+) -> Result<Leftover, ApiError> {
     let mut by_job = objects_by_job(api, cluster, &layout::job_prefix(cluster, id)).await?;
     let objects = by_job.remove(&id).unwrap_or_default();
     let recorded = records::newest(
@@ -128,7 +153,7 @@ pub(super) async fn delete_job(api: &Api, cluster: ClusterId, id: JobId) -> Resu
     .await?;
     api.deps.handle.read_index().await?;
     let state = api.deps.handle.state();
-    let leftover = of_job(&state, id, recorded.get(&id).copied(), &objects);
+    let leftover = of_job(&state, id, recorded.get(&id).copied(), &objects, query);
     if leftover.kept_because.is_some() {
         return Ok(leftover);
     }

@@ -4,7 +4,7 @@
 use crate::apply::{ApplyResult, bounded};
 use crate::command::{Rejection, Response};
 use crate::jobs::find;
-use crate::levels::{CANCELLED_STATE, ENDED_JOBS};
+use crate::levels::{CANCELLED_STATE, COMMITS_GIVEN_UP, ENDED_JOBS};
 use crate::operations::{Operation, OperationKind};
 use crate::state::{CheckpointEvent, Job, State};
 use holdfast_common::JobId;
@@ -32,7 +32,21 @@ impl State {
     /// the job.
     #[must_use]
     pub fn reason_to_keep(&self, id: JobId) -> Option<String> {
-        if let Some(reason) = self.jobs.get(&id).and_then(|job| self.own_reason_to_keep(job)) {
+        self.reason_to_keep_unless(id, false)
+    }
+
+    /// As [`Self::reason_to_keep`], for a user who gives up the job's last commit.
+    #[must_use]
+    pub fn reason_to_keep_without_commit(&self, id: JobId) -> Option<String> {
+        self.reason_to_keep_unless(id, self.feature_level >= COMMITS_GIVEN_UP)
+    }
+
+    fn reason_to_keep_unless(&self, id: JobId, gives_up_commit: bool) -> Option<String> {
+        if let Some(reason) = self
+            .jobs
+            .get(&id)
+            .and_then(|job| self.own_reason_to_keep(job, gives_up_commit))
+        {
             return Some(reason);
         }
         let origin = id.to_string();
@@ -64,8 +78,8 @@ impl State {
         self.feature_level >= CANCELLED_STATE && job.retains_by_default()
     }
 
-    fn own_reason_to_keep(&self, job: &Job) -> Option<String> {
-        let is_given_up = self.has_expiring_state(job) && !job.owes_last_commit;
+    fn own_reason_to_keep(&self, job: &Job, gives_up_commit: bool) -> Option<String> {
+        let is_given_up = gives_up_commit || (self.has_expiring_state(job) && !job.owes_last_commit);
         let is_uncommitted = job.latest_restorable().is_some_and(|c| !c.is_committed());
         let reason = if !job.status.is_terminal() {
             "it has not ended"
@@ -162,7 +176,7 @@ pub(crate) fn summarize(state: &mut State, id: JobId, summary: EndedJobSummary) 
 }
 
 pub(crate) fn discard_checkpoints(state: &mut State, id: JobId) -> ApplyResult {
-    if let Some(reason) = state.reason_to_keep(id) {
+    if let Some(reason) = state.reason_to_keep_without_commit(id) {
         return Err(Rejection::Conflict(format!(
             "the checkpoints of job {id} are kept: {reason}"
         )));

@@ -89,7 +89,29 @@ impl Fallback {
 }
 
 impl Job {
-    /// Whether the job can restart from before its newest checkpoint `id`, as long as its output is uncommitted or retractable.
+    /// Whether a checkpoint has lost a transaction before any of its output was committed, so that no row of it is in a table.
+    #[must_use]
+    pub fn has_discarded(&self, id: CheckpointId) -> bool {
+        let is_lost = |c: &Checkpoint| c.defect() == Some(CheckpointDefect::LostTransaction);
+        // After a partial commit the job waits, until a user accepts a restore or the job's end gives the commit up.
+        let may_be_partial = self.blocked.is_transaction_lost()
+            || id <= self.output_kept_through
+            || self.abandoned_commit.is_some();
+        self.checkpoints.get(&id).is_some_and(is_lost) && !may_be_partial
+    }
+
+    /// Whether it has completed a checkpoint after `id`, other than those that it has discarded.
+    #[must_use]
+    pub fn has_continued_from(&self, id: CheckpointId) -> bool {
+        let newest = self.checkpoint_stats.newest_completed;
+        let mut later = self.checkpoints.keys().filter(|later| **later > id);
+        let is_back = self.latest_restorable().is_some_and(|c| c.id == id)
+            && self.has_discarded(newest)
+            && later.all(|later| self.has_discarded(*later));
+        newest > id && !is_back
+    }
+
+    /// Whether the job can restart from before its newest checkpoint `id`, as long as its output is uncommitted.
     /// The checkpoint before is retained until that commit, unless another script or job has taken `id`.
     #[must_use]
     pub fn may_discard(&self, id: CheckpointId) -> bool {
@@ -155,8 +177,8 @@ fn mark(job: &mut Job, corrupt: &[CheckpointId], restorable: &[CheckpointId], no
     }
 }
 
-/// No worker learns of a checkpoint's completion before its commit. So one whose committed output, if any, the sinks can
-/// retract is discarded at once, and the restart from the one before is like any other.
+/// No worker learns of a checkpoint's completion before its commit. So one without committed output is discarded at once,
+/// and the restart from the one before is like any other.
 fn lose_transaction(
     job: &mut Job,
     id: CheckpointId,

@@ -9,7 +9,7 @@ use crate::apply::{ApplyResult, bounded};
 use crate::blocked::{BlockReason, Blocked, BlockingLoss, OutOfMemory, Unblock};
 use crate::changes::StateChange;
 use crate::command::{Command, FailureCause, Rejection, Response};
-use crate::levels::{COMMIT_DEADLINES, ENDED_JOBS, JOB_HISTORY};
+use crate::levels::{ENDED_JOBS, JOB_HISTORY};
 use crate::operations::transitions;
 use crate::state::{Attempt, Job, JobFailure, JobStatus, SlotAssignment, State};
 use holdfast_common::clock::UnixMillis;
@@ -256,23 +256,6 @@ fn admit(
         return limit(format!("too many active jobs; the limit is {ACTIVE_JOBS_MAX}"));
     }
     Ok(())
-}
-
-/// How long after its end a cancelled job may still commit. Its user may since have processed the same input again.
-const LATE_COMMIT_MS: u64 = 3_600_000;
-
-impl State {
-    /// Until when the leader commits the last checkpoint of a job that is cancelled at `now_ms`, or was before. `None` if the
-    /// job's end is final: an earlier release or a lost cluster may have told its user that nothing follows.
-    #[must_use]
-    pub fn late_commit_until_ms(&self, job: &Job, now_ms: UnixMillis) -> Option<UnixMillis> {
-        let attempt = job.attempt.as_ref()?.id;
-        let may_commit = matches!(job.status, JobStatus::Cancelling | JobStatus::Canceled)
-            && self.feature_level_of(attempt) >= COMMIT_DEADLINES
-            && holdfast_common::generation::of(attempt.0) == self.generation();
-        let until_ms = job.ended_ms.unwrap_or(now_ms).saturating_add(LATE_COMMIT_MS);
-        (may_commit && now_ms < until_ms).then_some(until_ms)
-    }
 }
 
 fn cancel(state: &mut State, id: JobId) -> ApplyResult {

@@ -23,13 +23,13 @@ pub(crate) const BLOCKLIST: u32 = 4;
 pub(crate) const ENTRY_TIME: u32 = 4;
 /// The state has a job's ancestors and planned attempts, and keeps the last job of each name.
 pub(crate) const JOB_HISTORY: u32 = 4;
-/// A cancelled job may commit its last checkpoint after its end.
-pub(crate) const COMMIT_DEADLINES: u32 = 5;
 /// The state has an ended job's summary, its last commit and the end of its clean-up.
 pub(crate) const ENDED_JOBS: u32 = 5;
 /// A new cluster serves no keys or znodes while snapshot storage has a lost one of its name.
 pub(crate) const RECOVERY_WAIT: u32 = 5;
 /// The state says whether a checkpoint's defect is a lost transaction.
 pub(crate) const CHECKPOINT_DEFECTS: u32 = 6;
+/// A user may delete a checkpoint whose output is not committed.
+pub(crate) const COMMITS_GIVEN_UP: u32 = 6;
 /// The checkpoint that a cancelled job keeps by default counts when the history is cut, and can always expire.
 pub(crate) const CANCELLED_STATE: u32 = 6;

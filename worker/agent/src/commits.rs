@@ -7,6 +7,7 @@ use crate::offsets::commit_offsets;
 use crate::plans::replan;
 use crate::services::WorkerServices;
 use holdfast_common::inject::{self, points};
+use holdfast_common::loss::LossId;
 use holdfast_common::{AttemptId, CheckpointId, JobId};
 use holdfast_dataflow::connector::{
     CommitScope, Committable, ConnectorError, ConnectorErrorKind, ConnectorRegistry, Sink,
@@ -21,6 +22,9 @@ use std::sync::Arc;
 
 /// How long an updated job waits for each sink of its former script.
 const REPLACED_DEADLINE: std::time::Duration = std::time::Duration::from_secs(3);
+
+/// The kind of the loss of an update that cannot reach its former table.
+const ROWS_LEFT_HIDDEN: &str = "rows that an update has left hidden at a table's former location";
 
 /// What is to be committed.
 #[derive(Debug, Clone)]
@@ -195,8 +199,8 @@ pub async fn commit(
 }
 
 /// Has the sinks of the script that an update has replaced publish their hidden rows and remove their unfinished output, unless
-/// the job has them still. A failure stops nothing, since the update may be for a server that is gone. Returns the failures at
-/// locations that the job has left.
+/// the job has them still. Returns the failures at locations that the job has left. A failure names a loss if committed rows may
+/// stay hidden there. The leader decides on it, since the update may be for a server that is gone.
 async fn conclude_replaced(
     replaced: &JobGraph,
     graph: &JobGraph,
@@ -207,6 +211,10 @@ async fn conclude_replaced(
     let job = scope.job;
     let sinks = graph.sinks().filter_map(|(_, table)| registry.sink(table).ok());
     let locations: Vec<Option<String>> = sinks.map(|sink| sink.properties().location).collect();
+    let loss = LossId::of(
+        ROWS_LEFT_HIDDEN,
+        &scope.checkpoint.unwrap_or_default().to_string(),
+    );
     let mut failures = Vec::new();
     for (_, table) in replaced.sinks() {
         if graph
@@ -219,6 +227,7 @@ async fn conclude_replaced(
         let is_left = sink
             .as_ref()
             .is_ok_and(|sink| !locations.contains(&sink.properties().location));
+        let hides_rows = sink.as_ref().is_ok_and(|sink| sink.hides_committed_rows());
         let scope = CommitScope {
             is_last: scope.is_last || is_left,
             ..scope.clone()
@@ -240,11 +249,17 @@ async fn conclude_replaced(
             Err(_) => format!("timed out after {} s", REPLACED_DEADLINE.as_secs()),
         };
         tracing::warn!(%job, sink = table.name, reason, "a sink of the replaced script may leave unfinished output");
-        failures.extend(is_left.then(|| {
-            format!(
-                "an update has moved sink '{}', which fails at its former location: {reason}",
-                table.name
-            )
+        let failure = format!(
+            "an update has moved sink '{}', which fails at its former location: {reason}",
+            table.name
+        );
+        failures.extend(is_left.then(|| match hides_rows {
+            true => format!(
+                "{}: {failure}; committed rows may stay hidden there. Repeat the update when that location is available, or \
+                 after `holdfast accept {job} {loss}`",
+                loss.code()
+            ),
+            false => failure,
         }));
     }
     failures
@@ -286,19 +301,12 @@ fn commit_blocking(
         properties.map_or((true, true), |p| (!p.has_commit_deadline, !p.retracts_output))
     });
     let scope = work.sink_scope();
-    let mut all_sinks = sinks.values().map(|(_, sink)| sink.properties());
-    let mut may_discard = work.stops_at_loss
-        && (!work.has_earlier_slices || all_sinks.all(|p| p.retracts_output || !p.commits));
-    let (mut loss, mut conflict) = (None, None);
+    let mut may_discard = work.stops_at_loss && !work.has_earlier_slices;
+    let mut conflict = None;
     for listed in in_order {
         let Some((name, sink)) = sinks.get(listed.uid.as_str()) else {
             return Err(CommitError::UnknownSink(listed.uid.clone()));
         };
-        let retracts = sink.properties().retracts_output;
-        // File sinks go on after a loss, so that a replaced worker finds no file to publish after the recovery.
-        if loss.is_some() && !retracts {
-            break;
-        }
         match on_files(work, sink.as_ref(), || {
             sink.commit_in(&scope, &from_record(listed))
         }) {
@@ -310,19 +318,17 @@ fn commit_blocking(
                 let partial = ConnectorErrorKind::TransactionLost { is_partial: true };
                 if scope.accepts_loss {
                     tracing::warn!(job = %work.job, sink = name, %error, "rows are missing, as a user has accepted");
-                } else if may_discard && error.kind != partial && !retracts {
-                    return Err(failed(name, error));
                 } else if may_discard && error.kind != partial {
-                    loss.get_or_insert_with(|| failed(name, error));
+                    return Err(failed(name, error));
                 } else {
                     conflict.get_or_insert_with(|| failed(name, error.with_kind(partial)));
                 }
             }
             other => other.map_err(|e| failed(name, e))?,
         }
-        may_discard &= retracts;
+        may_discard = false;
     }
-    loss.or(conflict).map_or(Ok(()), Err)?;
+    conflict.map_or(Ok(()), Err)?;
     if work.recover {
         crash_point(points::WORKER_RECOVER)?;
     }
@@ -437,6 +443,9 @@ mod tests {
             let text = format!("{} commits {} of {checkpoint}", self.1, c.len());
             self.0.seen.lock().unwrap().push(text);
             Ok(())
+        }
+        fn hides_committed_rows(&self) -> bool {
+            self.1 == "b"
         }
         fn conclude(&self, scope: &CommitScope) -> Result<(), ConnectorError> {
             let text = format!(
@@ -575,13 +584,12 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_lost_upload_discards_a_checkpoint_whose_committed_output_can_be_retracted() {
+    async fn a_checkpoint_is_discarded_only_before_any_of_its_files_is_visible() {
         use TransactionLoss::{Partial, Whole};
         for (retracting, failing, has_earlier_slices, expected, committed) in [
-            ("ab", "a", false, Whole, Some("b commits 1 of 4")),
-            ("ab", "b", true, Whole, Some("a commits 1 of 4")),
-            ("b", "b", false, Whole, None),
-            ("b", "b", true, Partial, Some("a commits 1 of 4")),
+            ("ab", "b", false, Partial, Some("a commits 1 of 4")),
+            ("a", "b", false, Whole, None),
+            ("a", "b", true, Partial, Some("a commits 1 of 4")),
             // Sink b has a deadline, and so comes first.
             ("a", "a", false, Partial, Some("b commits 1 of 4")),
         ] {
@@ -657,6 +665,7 @@ mod tests {
             failures.len() == 2 && failures[0].contains("is not mounted"),
             "{failures:?}"
         );
+        assert!(LossId::named_in(&failures[0]).is_none() && LossId::named_in(&failures[1]).is_some());
     }
 
     #[tokio::test]

@@ -19,7 +19,7 @@ pub(super) async fn has_continued(
 ) -> Result<bool, ApiError> {
     let state = api.deps.handle.state();
     Ok(match state.jobs.get(&origin.job) {
-        Some(job) => job.checkpoint_stats.newest_completed > origin.checkpoint,
+        Some(job) => job.has_continued_from(origin.checkpoint),
         None => source.is_checkpoint() && source.later_checkpoint().await?.is_some(),
     })
 }

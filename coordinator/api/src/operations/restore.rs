@@ -166,6 +166,7 @@ pub(super) async fn restore(
         job: JobId::from_bytes(&manifest.job_id).unwrap_or_default(),
         checkpoint: CheckpointId(manifest.checkpoint),
     };
+    require_not_discarded(api, origin)?;
     let has_continued = has_continued(api, source, origin).await?;
     let later = later_output(api, source, (origin, has_continued), &stored, &planned.graph).await;
     let mut comparison = compare_with(&stored, &planned.graph, manifest.r#final, &request.options);
@@ -223,6 +224,23 @@ pub(super) async fn restore(
         report,
     };
     Ok((planned, restore))
+}
+
+/// The new job could never commit the output of a discarded checkpoint.
+fn require_not_discarded(api: &Api, origin: StateOrigin) -> Result<(), ApiError> {
+    let state = api.deps.handle.state();
+    let Some(job) = state
+        .jobs
+        .get(&origin.job)
+        .filter(|job| job.has_discarded(origin.checkpoint))
+    else {
+        return Ok(());
+    };
+    Err(conflict(format!(
+        "checkpoint {} of job {} is discarded, because its transaction is lost; restore the latest completed checkpoint that \
+         `holdfast checkpoints {}` shows",
+        origin.checkpoint, job.id, job.id
+    )))
 }
 
 /// The script and the settings that took a savepoint or a checkpoint, if the savepoint or the log has them.

@@ -8,7 +8,7 @@ use holdfast_common::layout;
 use holdfast_coordinator::leader::independent::independent;
 use holdfast_coordinator::live::PendingCheckpoint;
 use holdfast_machine::operations::{Operation, OperationKind, OperationStatus};
-use holdfast_machine::state::{Checkpoint, CheckpointOutcome, Job};
+use holdfast_machine::state::{Checkpoint, CheckpointDefect, CheckpointOutcome, Job};
 use holdfast_rest::model::{
     CheckpointConfigInfo, CheckpointCounts, CheckpointInfo, CheckpointStatistics, CheckpointSummary,
     Externalization, LatestCheckpoints, RestoredCheckpoint, StatsSummary,
@@ -42,8 +42,12 @@ pub fn checkpoints(cluster_snapshot: ClusterSnapshot<'_>, job: &Job) -> Checkpoi
         summary: summary(job),
         latest: LatestCheckpoints {
             completed: match newest("COMPLETED").or_else(|| newest_in_catalogue(job)) {
-                // Users restore this one, and the job may have retracted the output of a checkpoint that it could not commit.
-                Some(c) if job.status.is_terminal() && c.damaged && c.committed == Some(false) => {
+                // Users restore this one, and the job goes on without a checkpoint that it could not commit.
+                Some(c)
+                    if (job.status.is_terminal() || c.discarded)
+                        && c.damaged
+                        && c.committed == Some(false) =>
+                {
                     job.latest_restorable().map(|record| of_record(job, record))
                 }
                 completed => completed,
@@ -141,6 +145,7 @@ fn in_flight(cluster_snapshot: ClusterSnapshot<'_>, pending: &PendingCheckpoint)
 
 fn info(job: &Job, outcome: &CheckpointOutcome) -> CheckpointInfo {
     let record: Option<&Checkpoint> = job.checkpoints.get(&outcome.id);
+    let is_lost = record.is_some_and(|r| r.defect() == Some(CheckpointDefect::LostTransaction));
     let completed = outcome.failure.is_none();
     let status = if completed { "COMPLETED" } else { "FAILED" };
     CheckpointInfo {
@@ -155,8 +160,8 @@ fn info(job: &Job, outcome: &CheckpointOutcome) -> CheckpointInfo {
         end_to_end_duration: outcome.ended_ms.saturating_sub(outcome.triggered_ms),
         failure_message: outcome.failure.clone(),
         failure_timestamp: outcome.failure.as_ref().map(|_| outcome.ended_ms),
-        external_path: record.map(|r| r.manifest_path.clone()),
-        discarded: completed && record.is_none_or(|r| r.is_retired()),
+        external_path: record.filter(|_| !is_lost).map(|r| r.manifest_path.clone()),
+        discarded: is_lost || (completed && record.is_none_or(|r| r.is_retired())),
         committed: record.map(|r| r.is_committed()),
         damaged: record.is_some_and(|r| r.has_defect()),
         is_final: record.is_some_and(|r| r.is_final),
@@ -345,6 +350,12 @@ mod tests {
         };
         let answer = checkpoints(cluster_snapshot, &state.jobs[&fixture::JOB]);
         assert_eq!(answer.latest.completed.unwrap().id, 1);
+        let mut job = Job::clone(&state.jobs[&fixture::JOB]);
+        job.status = holdfast_machine::state::JobStatus::Running;
+        let answer = checkpoints(cluster_snapshot, &job);
+        assert_eq!(answer.latest.completed.unwrap().id, 1);
+        let mut lost = answer.history.iter().filter(|c| c.damaged);
+        assert!(lost.all(|c| c.discarded && c.external_path.is_none()));
     }
 
     #[test]

@@ -61,14 +61,16 @@ fn outstanding_commit(
     let owed = job
         .latest_restorable()
         .filter(|c| !c.is_committed() && is_late(c.completed_ms))?;
-    let advice = match cluster_snapshot.state.late_commit_until_ms(job, now_ms) {
-        Some(until_ms) => format!(
-            "the leader commits it if a worker and the sinks are available within {} min; do not process the same input \
-             again before that, or its rows are written twice",
-            (until_ms - now_ms).div_ceil(60_000)
-        ),
-        None if job.status.is_terminal() => return None,
-        None => "a part of that output stays uncommitted unless a worker and the sinks are available before the job ends".to_owned(),
+    let advice = if job.owes_last_commit {
+        format!(
+            "the leader commits it when a worker and the sinks are available; do not process the same input again before \
+             that, or its rows are written twice. `holdfast checkpoints leftovers {} --delete --give-up-commit` gives it up",
+            job.id
+        )
+    } else if job.status.is_terminal() {
+        return None;
+    } else {
+        "a part of that output stays uncommitted unless a worker and the sinks are available before the job ends".to_owned()
     };
     Some(JobWarning {
         kind: COMMIT_FAILS.to_owned(),
@@ -97,7 +99,7 @@ fn owed_commit(cluster_snapshot: ClusterSnapshot<'_>, job: &Job, reason: Option<
         ),
         advice: format!(
             "rows of its checkpoints may be hidden until a worker and the sinks are available; `holdfast checkpoints leftovers \
-             {} --delete` gives them up",
+             {} --delete --give-up-commit` gives them up",
             job.id
         ),
     })

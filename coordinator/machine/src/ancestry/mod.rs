@@ -135,7 +135,7 @@ impl State {
                 || job.ended_ms.is_none_or(|ended_ms| ended_ms > triggered_ms);
             let stats = &job.checkpoint_stats;
             let has_checkpoint =
-                stats.completed > 0 && own.is_none_or(|own| stats.newest_completed > own.checkpoint);
+                stats.completed > 0 && own.is_none_or(|own| job.has_continued_from(own.checkpoint));
             let has_ended_at_checkpoint =
                 job.status == JobStatus::Finished || job.final_savepoint().is_some();
             if is_related && is_later && (has_checkpoint || !has_ended_at_checkpoint) {

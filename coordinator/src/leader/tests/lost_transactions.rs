@@ -213,7 +213,7 @@ fn the_partial_loss_of_a_cancelled_job_stays_visible() {
 }
 
 #[test]
-fn a_cancelled_job_commits_nothing_after_an_hour_or_after_an_upgrade() {
+fn a_cancelled_job_commits_after_any_time_unless_an_earlier_release_has_ended_it() {
     for (is_upgraded, outage_ms) in [(false, 3_601_000), (true, 1_000)] {
         let mut harness = running();
         let (_, owed) = hold_commit(&mut harness);
@@ -229,8 +229,35 @@ fn a_cancelled_job_commits_nothing_after_an_hour_or_after_an_upgrade() {
         harness.advance(outage_ms);
         release_commit(&mut harness);
         harness.until(10_000, "it is collected", |w| w.job().checkpoints.is_empty());
-        assert!(!harness.committed.contains(&owed.0));
-        assert_eq!(harness.job().abandoned_commit.is_some(), !is_upgraded);
+        assert_eq!(harness.committed.contains(&owed.0), !is_upgraded);
+        assert!(harness.job().abandoned_commit.is_none());
+    }
+}
+
+#[test]
+fn a_user_can_give_up_the_last_commit() {
+    let mut harness = running();
+    let (_, owed) = hold_commit(&mut harness);
+    apply(&mut harness, Command::CancelJob { job: JOB });
+    harness.until(40_000, "its end", |w| w.status() == JobStatus::Canceled);
+    assert!(harness.state.reason_to_keep(JOB).is_some());
+    apply(&mut harness, Command::DiscardCheckpoints { job: JOB });
+    harness.advance(1_000);
+    release_commit(&mut harness);
+    harness.until(10_000, "it is collected", |w| w.job().checkpoints.is_empty());
+    assert!(!harness.committed.contains(&owed.0));
+}
+
+#[test]
+fn only_a_checkpoint_without_committed_output_counts_as_discarded() {
+    for loss in [TransactionLoss::Whole, TransactionLoss::Partial] {
+        let mut harness = running();
+        let (previous, lost) = lose_commit(&mut harness, loss);
+        harness.until(10_000, "the loss", |w| w.job().checkpoints[&lost].has_defect());
+        apply(&mut harness, Command::CancelJob { job: JOB });
+        let is_whole = loss == TransactionLoss::Whole;
+        assert_eq!(harness.job().has_discarded(lost), is_whole);
+        assert_eq!(harness.job().has_continued_from(previous), !is_whole);
     }
 }
 

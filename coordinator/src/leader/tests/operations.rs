@@ -153,6 +153,27 @@ fn a_rescale_without_its_checkpoint_fails_and_the_sources_go_on() {
     assert!(harness.job().exceptions.is_empty());
 }
 
+#[test]
+fn an_update_that_would_leave_rows_hidden_is_rolled_back_until_the_loss_is_accepted() {
+    let mut harness = running(1, "1 s");
+    let loss = holdfast_common::loss::LossId::of("kind", "occurrence");
+    harness.replaced_sink_failure = Some(format!("{}: the former location is gone", loss.code()));
+    request(&mut harness, "a", update());
+    let first = outcome(&mut harness, "a");
+    assert!(
+        matches!(&first, OperationStatus::Failed(why) if why.contains(&loss.code())),
+        "{first:?}"
+    );
+    harness.until(10_000, "the job runs", |w| w.status() == JobStatus::Running);
+    assert!(harness.job().sql != "new" && harness.job().abandoned_commit.is_none());
+
+    let job = harness.job().id;
+    assert_eq!(harness.apply(Command::AcceptLoss { job, loss }), Response::Done);
+    request(&mut harness, "b", update());
+    assert_eq!(outcome(&mut harness, "b"), OperationStatus::Completed);
+    assert!(harness.job().abandoned_commit.is_some());
+}
+
 /// The job's sources are paused for its move from a blocked worker, which waits for their commits.
 fn moving() -> LeaderHarness {
     let mut harness = running(1, "1 h");

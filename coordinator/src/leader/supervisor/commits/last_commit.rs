@@ -1,21 +1,16 @@
 //! The last commit of an ended job: its sinks commit its last checkpoint, publish the rows that they have kept hidden, and remove
 //! its unfinished output.
 //!
-//! The log says that the job owes this commit, so it outlasts leaders and waits for a worker. This part logs that the commit is
-//! done, or why it is given up. `/problems` reports both the wait and that reason.
+//! The log says that the job owes this commit, so it outlasts leaders and waits for a worker for any time. This part logs that the
+//! commit is done, or why it is given up. `/problems` reports both the wait and that reason.
 
 use super::last_target;
 use crate::leader::input::LogLevel;
 use crate::leader::supervisor::phase::JobPhase;
 use crate::leader::supervisor::{Ctx, JobEvent, JobPart, PartWatch, Purpose};
-use holdfast_common::generation;
+use holdfast_common::loss::LossId;
+use holdfast_common::{features, generation};
 use holdfast_machine::command::Command;
-use holdfast_machine::state::JobStatus;
-
-/// How long after a job's end its sinks may fail. Their servers may be gone for ever, and each try costs a worker's time.
-const FAILING_MS_MAX: u64 = 24 * 3_600_000;
-/// A leader or a worker that is new after that time still gets so many tries.
-const TRIES_MIN: u32 = 10;
 
 fn is_owed(ctx: &Ctx<'_>) -> bool {
     ctx.phase() == JobPhase::Ended && ctx.job.owes_last_commit
@@ -46,22 +41,26 @@ fn obstacle(ctx: &Ctx<'_>) -> Option<&'static str> {
     let newest = job.latest_restorable().map(|c| c.id);
     let mut later = job.checkpoints.values().filter(|c| Some(c.id) > newest);
     let attempt = job.attempt.as_ref()?.id;
-    let is_too_late = job.status == JobStatus::Canceled
-        && is_uncommitted(ctx)
-        && state.late_commit_until_ms(job, ctx.now.wall_ms).is_none();
     if later.any(|c| c.is_committed()) {
         // The sinks would retract output that no attempt replays.
         Some("the job's newest checkpoint cannot be restored")
     } else if generation::of(attempt.0) != state.generation() {
         Some("the job has not run since the cluster's recovery")
-    } else if is_too_late {
-        Some("the job was cancelled an hour ago, and its input may have been processed again")
     } else if state.has_successor_that_ran(job) {
         // Late rows could replace the newer ones of that job.
         Some("another job has taken its place")
     } else {
         None
     }
+}
+
+/// Whether an update must not go past this failure of a sink that it has replaced: committed rows would stay hidden. The update
+/// is then rolled back, and succeeds after a user has accepted the loss.
+pub(super) fn stops_update(ctx: &Ctx<'_>, failure: &str) -> bool {
+    let is_update = ctx.phase() == JobPhase::Recovering && ctx.job.unconfirmed_update().is_some();
+    let is_unaccepted =
+        LossId::named_in(failure).is_some_and(|loss| !ctx.job.accepted_losses.contains(&loss));
+    is_update && is_unaccepted && ctx.state.feature_level >= features::LOSSES
 }
 
 /// Records that a sink of the script which an update has replaced could not do its last commit. The update goes on, because it
@@ -88,14 +87,11 @@ impl JobPart for LastCommit {
             return;
         }
         let commit = &ctx.shared.commit;
-        let is_old = ctx.now.wall_ms >= ctx.job.status_ms.saturating_add(FAILING_MS_MAX);
-        let keeps_failing = is_old && commit.failures().is_some_and(|(tries, _)| tries >= TRIES_MIN);
         let cause = match is_done(ctx) {
             // The checkpoint's own entry comes first.
             true if is_uncommitted(ctx) => return,
             true => None,
             false if commit.is_given_up => Some("no worker can do it"),
-            false if keeps_failing => Some("it still fails a day after the job's end"),
             false => match obstacle(ctx) {
                 None => return,
                 obstacle => obstacle,
@@ -128,7 +124,7 @@ impl JobPart for LastCommit {
     }
 
     fn watch(&self, ctx: &Ctx<'_>) -> PartWatch {
-        // An obstacle depends on the clock and on other jobs.
+        // An obstacle depends on other jobs.
         PartWatch::default()
             .polled_if(is_owed(ctx))
             .busy_if(is_owed(ctx) || self.is_proposing)

@@ -1,5 +1,5 @@
-//! A checkpoint whose transaction or upload a server has lost before the commit. It is discarded if its sinks can retract all
-//! that they have committed of it. Otherwise the job waits until a user chooses between a gap and duplicates.
+//! A checkpoint whose transaction a server has lost before the commit. It is discarded if none of its output is committed.
+//! Otherwise the job waits until a user chooses between a gap and duplicates.
 //! docs/internals/adr/0066 has the reasons.
 
 use crate::leader::input::LogLevel;

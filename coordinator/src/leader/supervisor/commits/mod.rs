@@ -317,6 +317,12 @@ impl Commits {
                 if let Some(failure) = replaced_sink_failure
                     && ctx.shared.commit.task_of(commit).is_some()
                 {
+                    if last_commit::stops_update(ctx, failure) {
+                        let task = ctx.shared.commit.task.as_mut();
+                        task.into_iter()
+                            .for_each(|task| task.failed(ctx.now.mono_ms, failure.clone()));
+                        return commit_failed(ctx, *checkpoint, None);
+                    }
                     last_commit::abandon_replaced_sink(ctx, failure);
                 }
                 self.slice_done(ctx, worker, commit);

@@ -86,6 +86,8 @@ pub struct LeaderHarness {
     pub unmounted: Option<usize>,
     /// Sinks fail every commit permanently.
     pub refuse_commits: bool,
+    /// What the sink of a replaced script reports.
+    pub replaced_sink_failure: Option<String>,
     /// The same for one slice of each commit.
     pub refuse_slice: Option<u32>,
     /// What sinks have lost of a checkpoint's transactions.
@@ -163,6 +165,7 @@ impl LeaderHarness {
             hold_commits: false,
             unmounted: None,
             refuse_commits: false,
+            replaced_sink_failure: None,
             refuse_slice: None,
             lost: BTreeMap::new(),
             commit_within_ms: None,

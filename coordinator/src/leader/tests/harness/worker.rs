@@ -345,7 +345,7 @@ impl LeaderHarness {
                     attempt: AttemptId(m.attempt),
                     checkpoint: CheckpointId(m.checkpoint),
                     part,
-                    replaced_sink_failure: None,
+                    replaced_sink_failure: self.replaced_sink_failure.clone().filter(|_| m.sql == "new"),
                 });
             }
             _ => {}
