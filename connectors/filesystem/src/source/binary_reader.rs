@@ -621,7 +621,9 @@ impl BinaryReader {
             // It can be read to its end as long as it is open.
             Some(Some(_)) => {}
             None => {
-                if replacement.is_some() && !is_being_written && !split.position.is_gone {
+                // An Avro file without a block gets another fingerprint with its first one.
+                let had_rows = split.position.offset > 0 && !split.position.is_gone;
+                if replacement.is_some() && !is_being_written && had_rows {
                     block(FileChange::ReplacedAfterItsEnd)?;
                 }
                 split.position.is_gone |= !is_being_written;

@@ -637,14 +637,21 @@ fn a_blob_is_read_on_while_it_grows_and_never_mixed_with_a_longer_replacement() 
             100_000..160_000,
         ),
     ] {
-        let (bucket, harness) = (TestBucket::like_azure(url), SourceHarness::new());
-        let mut reader = begun(&bucket, &harness, &bucket.source(&[MONITORED]));
+        let (bucket, mut harness) = (TestBucket::like_azure(url), SourceHarness::new());
+        let source = bucket.source(&[MONITORED]);
+        let mut reader = begun(&bucket, &harness, &source);
+        let is_replaced = successor.start > 0;
         bucket.put("a", lines(successor));
         bucket.hold_from(u64::MAX);
         assert!(
             drain(&mut *reader, 8192).unwrap().0.into_iter().eq(10..first_end),
             "{url}"
         );
+        if is_replaced {
+            let states = reader.snapshot().unwrap();
+            harness.accept(&harness.next_error(&mut *reader));
+            reader = harness.open(&source, (0, 1), &states).unwrap();
+        }
         harness.pass_ms(1000);
         assert!(
             drain(&mut *reader, 8192).unwrap().0.into_iter().eq(later),
