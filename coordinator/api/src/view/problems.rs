@@ -534,15 +534,16 @@ mod tests {
 
     #[test]
     fn a_cancelled_job_is_a_problem_while_its_output_may_still_be_committed() {
-        for (status, committed, now_ms, expected) in [
-            (JobStatus::Cancelling, false, 10_500, None),
-            (JobStatus::Cancelling, false, 13_000, Some("commit-fails")),
-            (JobStatus::Canceled, true, 20_000, None),
-            (JobStatus::Canceled, false, 3_600_000, Some("commit-fails")),
-            (JobStatus::Canceled, false, 3_700_000, None),
+        for (status, committed, is_owed, now_ms, expected) in [
+            (JobStatus::Cancelling, false, true, 10_500, None),
+            (JobStatus::Cancelling, false, true, 13_000, Some("commit-fails")),
+            (JobStatus::Canceled, true, false, 20_000, None),
+            (JobStatus::Canceled, false, true, 99_000_000, Some("commit-fails")),
+            (JobStatus::Canceled, false, false, 20_000, None),
         ] {
             let found = kinds(Some(1), now_ms, |job| {
                 job.status = status;
+                job.owes_last_commit = is_owed;
                 job.ended_ms = status.is_terminal().then_some(15_000);
                 job.checkpoints
                     .values_mut()
