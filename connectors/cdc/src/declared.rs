@@ -112,15 +112,15 @@ impl SourceColumnType {
         }
     }
 
-    /// Whether converting a column of this type to `new` leaves every value as it is. `is_strict` tells that the server would
-    /// have refused a number out of range or a NULL, instead of replacing it.
-    pub(super) fn is_kept_by(&self, new: &Self, dialect: SqlDialect, is_strict: bool) -> bool {
+    /// Whether converting a MySQL column of this type to `new` leaves every value as it is. `is_strict` tells that the server
+    /// would have refused a number out of range or a NULL, instead of replacing it.
+    pub(super) fn is_kept_by(&self, new: &Self, is_strict: bool) -> bool {
         use ValueDomain::{Decimal, Integer, Other, Sized};
         let replaces_nulls = new.is_not_null && !self.is_not_null && (!is_strict || new.base == "timestamp");
-        if replaces_nulls || self.base.ends_with("[]") != new.base.ends_with("[]") {
+        if replaces_nulls {
             return false;
         }
-        match (self.domain(dialect), new.domain(dialect)) {
+        match (self.domain(SqlDialect::MySql), new.domain(SqlDialect::MySql)) {
             (Integer { min, max }, Integer { min: low, max: high }) => is_strict || low <= min && max <= high,
             (Integer { max, .. }, Decimal { whole_digits, .. }) => {
                 is_strict || u64::from(max.ilog10()) < whole_digits
@@ -141,37 +141,6 @@ impl SourceColumnType {
             }
             (Other("set", labels), Other("set", new)) => new.starts_with(labels),
             (old, new) => old == new,
-        }
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn only_wider_types_of_postgres_keep_values() {
-        for (old, new, is_kept) in [
-            ("integer", "bigint", true),
-            ("integer[]", "bigint[]", true),
-            ("integer", "bigint[]", false),
-            ("bigint", "numeric(19,0)", true),
-            ("numeric(6,2)", "numeric", true),
-            ("numeric(6,2)", "numeric(6,1)", false),
-            ("integer", "numeric(12,-2)", false),
-            ("character varying(5)", "text", true),
-            ("text", "character varying(5)", false),
-            ("character(2)", "character(3)", false),
-            ("timestamp(3) with time zone", "timestamp with time zone", true),
-            ("timestamp without time zone", "timestamp with time zone", false),
-            ("real", "double precision", false),
-        ] {
-            let [from, to] = [old, new].map(SourceColumnType::of_postgres);
-            assert_eq!(
-                from.is_kept_by(&to, SqlDialect::Postgres, false),
-                is_kept,
-                "{old} to {new}"
-            );
         }
     }
 }

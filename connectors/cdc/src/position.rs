@@ -4,6 +4,7 @@ use crate::core::feed::TableFeed;
 use crate::core::position::{CdcPosition, LogPosition};
 use crate::core::shape::SourceTableName;
 use crate::core::subscription::CdcSubscription;
+use crate::mysql::cascades::CascadingKeys;
 use crate::mysql::gtid::GtidSet;
 use crate::mysql::layout::BinlogLayouts;
 use crate::postgres::captured::CapturedCatalog;
@@ -71,6 +72,9 @@ pub(crate) struct BinlogPosition {
     pub gtids: Option<GtidSet>,
     /// The columns that the captured tables had at this point.
     pub layouts: Arc<BinlogLayouts>,
+    /// The foreign keys through which other tables change the captured ones at this point.
+    #[serde(default, skip_serializing_if = "CascadingKeys::is_empty")]
+    pub cascading_keys: Arc<CascadingKeys>,
     /// The XA transactions that are prepared at this point, by id, with the tables that they change.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub prepared: BTreeMap<String, BTreeSet<SourceTableName>>,

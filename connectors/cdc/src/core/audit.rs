@@ -5,6 +5,7 @@
 
 use super::error::CdcResult;
 use super::feed::TableFeed;
+use super::gap::LogGap;
 use super::position::{LogPosition, SuspectedChange, SuspectedEffect};
 use super::shape::SourceTableName;
 
@@ -34,11 +35,23 @@ fn suspected_of<L: LogPosition>(feed: &TableFeed<'_, L>, name: &SourceTableName)
     all.filter(|change| change.table == *name).cloned().collect()
 }
 
-pub(super) fn warn_of_doubt<L: LogPosition>(feed: &TableFeed<'_, L>, name: &SourceTableName, reason: &str) {
-    feed.warn("tables whose rows may differ from the job's", || {
-        let how = alternatives(&suspected_of(feed, name));
-        format!("cannot rule out that {name} {how}: {reason}; if that happened, run `holdfast resnapshot JOB TABLE`")
-    });
+/// For suspected changes that no count decides.
+pub(super) fn leave_in_doubt<L: LogPosition>(
+    feed: &mut TableFeed<'_, L>,
+    name: &SourceTableName,
+    reason: &str,
+) {
+    let suspected = suspected_of(feed, name);
+    let how = alternatives(&suspected);
+    if !(are_additions(&suspected) && feed.repairs(name, LogGap::KeptKeys, &how)) {
+        feed.doubt(name, &how, reason);
+    }
+}
+
+fn are_additions(suspected: &[SuspectedChange]) -> bool {
+    suspected
+        .iter()
+        .all(|change| change.effect == SuspectedEffect::Added)
 }
 
 /// Compares the job's number with `rows`, which the table with this id has at the log's position.
@@ -51,21 +64,23 @@ pub(super) fn judge<L: LogPosition>(
     // What the log has raised since the count may have made up for a difference.
     let suspected = suspected_of(feed, name);
     let how = alternatives(&suspected);
-    // Added and removed rows can be equally many.
-    let may_keep_count = |change: &SuspectedChange| {
-        change.effect == SuspectedEffect::Any || change.effect != suspected[0].effect
-    };
-    // Unlike the traces of `VACUUM FULL`, these are likely enough to read the table again unasked.
-    let is_exchanged = [SuspectedEffect::Added, SuspectedEffect::Removed]
-        .iter()
-        .all(|effect| suspected.iter().any(|change| change.effect == *effect));
+    let has = |effect| suspected.iter().any(|change| change.effect == effect);
     let own = feed.position.row_counts.insert(id, rows);
     if let Some(own) = own.filter(|own| *own != rows) {
-        let how = format!("has {rows} rows where the job has {own}, so it {how}");
-        feed.diverge(name, &how)?;
-    } else if suspected.iter().any(may_keep_count) && !(is_exchanged && feed.repairs(name, &how)) {
+        let gap = match are_additions(&suspected) && rows > own {
+            true => LogGap::KeptKeys,
+            false => LogGap::RemovedRows,
+        };
+        let evidence = format!("has {rows} rows where the job has {own}, so it ");
+        return feed.diverge_by(name, gap, &evidence, &how);
+    }
+    if has(SuspectedEffect::Added) && has(SuspectedEffect::Removed) {
+        let evidence = "may have got as many rows as it has lost: it ";
+        return feed.diverge_by(name, LogGap::UnknownKeys, evidence, &how);
+    }
+    if has(SuspectedEffect::Any) {
         let reason = "its number of rows is right, and VACUUM FULL can leave the same traces";
-        warn_of_doubt(feed, name, reason);
+        feed.doubt(name, &how, reason);
     }
     Ok(())
 }

@@ -137,6 +137,11 @@ pub(crate) trait CdcDatabase: LogKind + Sized {
         Ok(())
     }
 
+    /// Tells the log what else it needs to know of the tables' current definitions.
+    async fn consult_catalog(&mut self, _log: &mut Self::Log) -> CdcResult<()> {
+        Ok(())
+    }
+
     /// Makes the server send the log again from its last boundary.
     async fn rewind(&mut self, _log: &mut Self::Log) -> CdcResult<()> {
         Ok(())

@@ -32,6 +32,10 @@ impl CdcError {
         self.0.kind == ConnectorErrorKind::Io
     }
 
+    pub(crate) fn is_loss(&self) -> bool {
+        self.0.kind == ConnectorErrorKind::Loss
+    }
+
     pub(crate) fn about(mut self, subject: &str) -> ConnectorError {
         self.0.message = format!("{subject}: {self}");
         self.0

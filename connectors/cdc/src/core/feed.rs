@@ -1,24 +1,27 @@
 //! What the job has of one table of the script, and what becomes of it after a statement whose rows the log lacks.
 //!
-//! The job reads the snapshot again if its state can find the differences. Otherwise it stops, or warns if the options say so.
+//! The job reads the snapshot again wherever its rows go by key (`gap.rs`). Otherwise it blocks, or warns if the options say so.
 
 use super::error::{CdcError, CdcResult, START_AGAIN};
+use super::gap::LogGap;
 use super::position::{
     CdcCatalog, CdcKeySum, CdcPosition, LogPosition, ResnapshotPhase, SuspectedChange, SuspectedEffect,
 };
 use super::rows::ChangeRows;
 use super::shape::{SourceTableName, TableShape};
-use super::subscription::{CdcReaderStatus, CdcSubscription, UNREPAIRED};
+use super::subscription::{CdcReaderStatus, CdcSubscription};
 use super::table::{CdcStartup, CdcTable};
 use holdfast_dataflow::connector::Changelog;
+use holdfast_dataflow::loss::Loss;
 use holdfast_dataflow::resnapshot::{KeyChecksum, ResnapshotEffect, WrittenRows};
-use std::cell::Cell;
 use std::collections::BTreeMap;
 use std::rc::Rc;
 use std::sync::Arc;
 
-const SKIP_TRUNCATES: &str =
-    "to keep them and continue, set 'debezium.skipped.operations' = 't' with `holdfast update`";
+const REMOVED_ROWS: &str = "statements that removed rows without retracting them";
+const CHANGED_ROWS: &str = "statements whose changes of rows the job lacks";
+const USE_STATE: &str = "a job repairs this by itself if its table has a PRIMARY KEY and the startup mode 'initial', and its \
+    script sets 'table.exec.source.cdc-events-duplicate'";
 
 pub(crate) struct TableFeed<'a, L: LogPosition> {
     pub subscription: &'a mut CdcSubscription<L>,
@@ -30,7 +33,7 @@ pub(crate) struct TableFeed<'a, L: LogPosition> {
     /// Whether the log has yet to reach the position, because another table started earlier.
     pub is_ahead: bool,
     /// Whether a resnapshot has become necessary since the last flush.
-    pub is_outdated: Cell<bool>,
+    pub is_outdated: bool,
     /// The matching tables as they were when the session or a resnapshot began.
     pub shapes: BTreeMap<SourceTableName, Rc<TableShape>>,
 }
@@ -59,7 +62,7 @@ impl<'a, L: LogPosition> TableFeed<'a, L> {
                 .zip(position.log.as_ref())
                 .is_some_and(|(start, own)| !start.includes(own)),
             position,
-            is_outdated: Cell::new(false),
+            is_outdated: false,
             shapes: BTreeMap::new(),
         };
         // Only a job that counts its rows from the first can empty a sink.
@@ -82,7 +85,7 @@ impl<'a, L: LogPosition> TableFeed<'a, L> {
     }
 
     pub(crate) fn resnapshot_phase(&self) -> Option<ResnapshotPhase> {
-        match self.is_outdated.get() {
+        match self.is_outdated {
             true => Some(ResnapshotPhase::Requested),
             false => self.position.resnapshot,
         }
@@ -101,57 +104,182 @@ impl<'a, L: LogPosition> TableFeed<'a, L> {
         }
     }
 
-    pub(super) fn outdate(&self, name: &SourceTableName, how: &str) {
-        self.is_outdated.set(true);
+    fn note_resnapshot(&self, name: &SourceTableName, how: &str) {
         self.warn(
             "changes that the job has followed by reading a snapshot again",
             || format!("{name} {how}"),
         );
     }
 
-    /// Returns whether a resnapshot takes care of a change of rows that the log does not have.
-    pub(crate) fn repairs(&self, name: &SourceTableName, how: &str) -> bool {
-        let has_old_rows = self.table.resnapshot == ResnapshotEffect::Differences;
-        if self.awaits_resnapshot() {
-            if !has_old_rows {
-                self.warn(UNREPAIRED, || format!("{name} {how}"));
-            }
+    pub(super) fn outdate(&mut self, name: &SourceTableName, how: &str) {
+        if !self.awaits_resnapshot() {
+            self.position.expected_rows = self.position.rows_to_expect();
+            self.is_outdated = true;
+            self.note_resnapshot(name, how);
+        }
+    }
+
+    /// Whether the job may read its snapshot again unasked, and then has the table's values for all keys that are left.
+    fn may_read_again(&self) -> bool {
+        let skipped = &self.table.skipped_operations;
+        let (goes_by_key, wants_all) = match self.table.resnapshot {
+            ResnapshotEffect::Differences => (true, !skipped.contains(&b't')),
+            _ => (self.table.is_plain_copy(), skipped.is_empty()),
+        };
+        let has_snapshot = self.table.startup == CdcStartup::Initial || self.position.resnapshot.is_some();
+        goes_by_key && (self.awaits_resnapshot() || has_snapshot && wants_all)
+    }
+
+    /// Returns whether a resnapshot repairs a gap. If keys may be gone from a plain copy, it makes the resnapshot compare them.
+    fn plan_repair(&mut self, name: &SourceTableName, gap: LogGap, how: &str) -> bool {
+        if !self.may_read_again() {
+            return false;
+        }
+        if self.table.resnapshot == ResnapshotEffect::Differences || gap == LogGap::KeptKeys {
             return true;
         }
-        let may_read = self.table.startup == CdcStartup::Initial || self.position.resnapshot.is_some();
-        let is_repaired = has_old_rows && may_read && !self.table.skipped_operations.contains(&b't');
+        let has_counted_all =
+            self.table.startup == CdcStartup::Initial && self.table.skipped_operations.is_empty();
+        let Some(mut expected) = self.position.rows_to_expect().filter(|_| has_counted_all) else {
+            return gap == LogGap::Suspected;
+        };
+        let is_comparable = match gap {
+            LogGap::KeptKeys | LogGap::Suspected => true,
+            LogGap::UnknownKeys => expected.keys.is_some() && self.table.hashes_whole_key(),
+            LogGap::RewrittenKeys => expected.keys.is_some(),
+            LogGap::RemovedRows => false,
+        };
+        if is_comparable {
+            expected.cause.get_or_insert_with(|| format!("{name} {how}"));
+            expected.is_dry_run |= gap == LogGap::RewrittenKeys;
+            self.position.expected_rows = Some(expected);
+        }
+        is_comparable
+    }
+
+    /// Returns whether a resnapshot takes care of a gap.
+    pub(crate) fn repairs(&mut self, name: &SourceTableName, gap: LogGap, how: &str) -> bool {
+        let is_repaired = self.plan_repair(name, gap, how);
         if is_repaired {
             self.outdate(name, how);
         }
         is_repaired
     }
 
-    /// The job has emitted rows that are gone from the database, and cannot know which.
-    pub(crate) fn lose_rows(&self, name: &SourceTableName, how: &str) -> CdcResult<()> {
-        if self.position.has_rows && self.repairs(name, how) {
+    /// As [`Self::repairs`], after the resnapshot that is being read. Starting that over each time might never complete it.
+    pub(super) fn repairs_later(&mut self, name: &SourceTableName, gap: LogGap, how: &str) -> bool {
+        let is_repaired = self.plan_repair(name, gap, how);
+        if is_repaired && !std::mem::replace(&mut self.position.repeats_resnapshot, true) {
+            self.note_resnapshot(name, how);
+        }
+        is_repaired
+    }
+
+    /// Fails unless a user has accepted this loss. `cause` must be the same when the job meets it again.
+    fn block(&self, gap: LogGap, cause: &str, message: &str) -> CdcResult<()> {
+        let kind = match gap {
+            LogGap::RemovedRows => REMOVED_ROWS,
+            _ => CHANGED_ROWS,
+        };
+        if self.table.skipped_operations.contains(&b't') {
+            self.warn(kind, || cause.to_owned());
             return Ok(());
         }
-        if self.position.has_rows && !self.table.skipped_operations.contains(&b't') {
-            return Err(CdcError::permanent(format!(
-                "table '{}': {name} {how}, and the log does not have the removed rows; {SKIP_TRUNCATES}; {START_AGAIN}",
-                self.table.name
-            )));
+        let occurrence = format!("{} {} {cause}", self.table.name, self.position.losses.count);
+        let loss = Loss::new(
+            kind,
+            &occurrence,
+            format!("table '{}': {message}", self.table.name),
+        );
+        self.subscription
+            .warnings
+            .block_unless_accepted(&loss)
+            .map_err(CdcError)
+    }
+
+    /// Blocks at a gap that no resnapshot repairs. `evidence` precedes `how` in the message, and may differ after a restart.
+    fn block_at_gap(
+        &mut self,
+        name: &SourceTableName,
+        gap: LogGap,
+        evidence: &str,
+        how: &str,
+    ) -> CdcResult<()> {
+        let remedy = match self.table.resnapshot {
+            ResnapshotEffect::Differences => START_AGAIN.to_owned(),
+            ResnapshotEffect::Overwrites => {
+                format!(
+                    "delete the rows from the sink that the table no longer has, and accept the loss; {USE_STATE}"
+                )
+            }
+            ResnapshotEffect::Duplicates => format!(
+                "accept the loss if the rows are unchanged, or else empty the sinks and start the job without state; {USE_STATE}"
+            ),
+        };
+        let message =
+            format!("{name} {evidence}{how}, and the log does not have the affected rows; {remedy}");
+        self.block(gap, &format!("{name} {how}"), &message)?;
+        // The comparison would find the accepted difference.
+        if let Some(expected) = &mut self.position.expected_rows {
+            expected.cause = None;
         }
-        self.warn("statements that removed rows without retracting them", || {
-            format!("{name} {how}")
-        });
         Ok(())
     }
 
-    /// The database's rows have changed in a way that the job cannot follow.
-    pub(crate) fn diverge(&self, name: &SourceTableName, how: &str) -> CdcResult<()> {
-        if self.repairs(name, how) {
+    /// Repairs a gap that the catalog or a count shows, or else blocks.
+    pub(crate) fn diverge_by(
+        &mut self,
+        name: &SourceTableName,
+        gap: LogGap,
+        evidence: &str,
+        how: &str,
+    ) -> CdcResult<()> {
+        if self.repairs(name, gap, how) {
             return Ok(());
         }
-        self.keep_diverging(name, how)
+        self.block_at_gap(name, gap, evidence, how)?;
+        self.position.losses.count += u64::from(!self.table.skipped_operations.contains(&b't'));
+        // The rows that are left may have changed too.
+        self.repairs(name, LogGap::KeptKeys, how);
+        Ok(())
     }
 
-    /// As [`Self::diverge`], for a cause that lasts, so that no resnapshot ends it.
+    pub(crate) fn diverge(&mut self, name: &SourceTableName, gap: LogGap, how: &str) -> CdcResult<()> {
+        self.diverge_by(name, gap, "", how)
+    }
+
+    /// As [`Self::diverge`], for a gap that matters only if the job has emitted rows.
+    pub(crate) fn lose_rows(&mut self, name: &SourceTableName, gap: LogGap, how: &str) -> CdcResult<()> {
+        match self.position.has_rows {
+            true => self.diverge(name, gap, how),
+            false => Ok(()),
+        }
+    }
+
+    /// Blocks at an unrepaired gap in the log's open transaction, which needs one acceptance for all of its gaps.
+    pub(super) fn block_in_transaction(
+        &mut self,
+        name: &SourceTableName,
+        gap: LogGap,
+        how: &str,
+    ) -> CdcResult<()> {
+        if !self.position.losses.is_in_transaction {
+            self.block_at_gap(name, gap, "", how)?;
+            self.position.losses.is_in_transaction = !self.table.skipped_operations.contains(&b't');
+        }
+        Ok(())
+    }
+
+    /// Reads the table again where that is possible, after what may have been routine maintenance. It never blocks.
+    pub(crate) fn doubt(&mut self, name: &SourceTableName, how: &str, reason: &str) {
+        if !self.repairs(name, LogGap::Suspected, how) {
+            self.warn("tables whose rows may differ from the job's", || {
+                format!("cannot rule out that {name} {how}: {reason}; {USE_STATE}")
+            });
+        }
+    }
+
+    /// For a cause that lasts, so that no resnapshot ends it. The job continues by itself once the cause is gone.
     pub(crate) fn keep_diverging(&self, name: &SourceTableName, how: &str) -> CdcResult<()> {
         if !self.table.skipped_operations.contains(&b't') {
             return Err(CdcError::permanent(format!(
@@ -160,9 +288,30 @@ impl<'a, L: LogPosition> TableFeed<'a, L> {
                 self.table.name
             )));
         }
-        self.warn("statements whose changes of rows the job lacks", || {
-            format!("{name} {how}")
-        });
+        self.warn(CHANGED_ROWS, || format!("{name} {how}"));
+        Ok(())
+    }
+
+    /// Ends a resnapshot whose chunks are read, and requests the next if one must follow. It blocks a plain copy whose sink may
+    /// keep rows that are gone.
+    pub(super) fn end_resnapshot(&mut self) -> CdcResult<()> {
+        let is_repeated = self.position.repeats_resnapshot || self.position.is_dry_run();
+        let position = &mut self.position;
+        let expected = position.expected_rows.take_if(|_| !position.repeats_resnapshot);
+        let differing =
+            expected.filter(|rows| !rows.are_found(position.row_count, position.key_sum.as_ref()));
+        if let Some(cause) = differing.and_then(|rows| rows.cause) {
+            let message = format!(
+                "{cause}, and its keys are no longer those that the job has written; delete the rows from the sink that the \
+                 table no longer has, and accept the loss; {USE_STATE}"
+            );
+            self.block(LogGap::RemovedRows, &cause, &message)?;
+            self.position.losses.count += 1;
+        }
+        self.position.resnapshot = None;
+        if is_repeated {
+            self.position.request_resnapshot();
+        }
         Ok(())
     }
 
@@ -207,10 +356,18 @@ impl<'a, L: LogPosition> TableFeed<'a, L> {
     /// Adds the key of a row to the sum, or subtracts it.
     pub(crate) fn sum_key(&mut self, rows: &ChangeRows, row: usize, is_removed: bool) {
         if let Some(keys) = &mut self.position.key_sum {
-            let hash = rows.key_hash(&self.table, row);
-            keys.sum = keys
-                .sum
-                .wrapping_add(if is_removed { hash.wrapping_neg() } else { hash });
+            keys.add(rows.key_hash(&self.table, row), is_removed);
+        }
+    }
+
+    /// Adds a row to those that a resnapshot must find, or subtracts it.
+    pub(super) fn expect_row(&mut self, rows: &ChangeRows, row: usize, is_removed: bool) {
+        let Some(expected) = &mut self.position.expected_rows else {
+            return;
+        };
+        expected.count += if is_removed { -1 } else { 1 };
+        if let Some(keys) = &mut expected.keys {
+            keys.add(rows.key_hash(&self.table, row), is_removed);
         }
     }
 

@@ -9,7 +9,7 @@ use super::merger::TableMerger;
 use super::route::TableRoute;
 use super::shape::{ChunkKey, SourceTableName, TableShape};
 use holdfast_dataflow::connector::ConnectorErrorKind;
-use holdfast_dataflow::resnapshot::{ResnapshotEffect, SnapshotMarker};
+use holdfast_dataflow::resnapshot::SnapshotMarker;
 use std::cmp::Ordering;
 use std::rc::Rc;
 use std::time::Duration;
@@ -222,19 +222,6 @@ impl<'a, D: CdcDatabase, H: CdcHost<D::Position>> CdcFollower<'a, D, H> {
                     let transaction = log.change().transaction;
                     self.check_relation(&table, &relation, transaction).await?;
                 }
-                ChangeLogEvent::Replaced(name) => {
-                    let feeds = self.mergers.iter().map(|merger| &merger.feed);
-                    for feed in feeds.filter(|feed| !feed.is_ahead && feed.table.matches(&name)) {
-                        let has_old_rows = feed.table.resnapshot == ResnapshotEffect::Differences;
-                        if has_old_rows && feed.repairs(&name, "was replaced by RENAME") {
-                            continue;
-                        }
-                        let what = "tables that a RENAME put in place; their rows are taken to be those already read";
-                        feed.warn(what, || {
-                            format!("{name}; if they differ, run `holdfast resnapshot`")
-                        });
-                    }
-                }
                 ChangeLogEvent::Unreadable(name, error) => {
                     let mut feeds = self.mergers.iter().map(|merger| &merger.feed);
                     if feeds.any(|feed| !feed.is_ahead && feed.table.matches(&name)) {
@@ -242,6 +229,7 @@ impl<'a, D: CdcDatabase, H: CdcHost<D::Position>> CdcFollower<'a, D, H> {
                     }
                 }
                 ChangeLogEvent::NeedsColumns(name) => self.database.explain(log, &name).await?,
+                ChangeLogEvent::NeedsCatalog => self.database.consult_catalog(log).await?,
                 ChangeLogEvent::NeedsRewind => self.database.rewind(log).await?,
                 ChangeLogEvent::NeedsInput => {
                     let is_due = |since: Duration| self.host.elapsed() >= since + FLUSH_INTERVAL;

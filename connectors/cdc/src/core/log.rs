@@ -1,9 +1,11 @@
 //! A database's log as the core sees it: its events, its transactions, and which of them a query sees.
 
 use super::error::{CdcError, CdcResult};
+use super::gap::LogGap;
 use super::position::LogPosition;
 use super::rows::RowImage;
 use super::shape::{SourceColumn, SourceTableName};
+use super::table::CdcTable;
 use std::convert::Infallible;
 use std::rc::Rc;
 use std::time::Duration;
@@ -86,14 +88,48 @@ pub(crate) enum UnloggedEffect {
     /// It removed all of them.
     Truncated,
     RemovedRows,
-    /// It may have removed others.
     AddedRows,
-    /// It committed changes that the log has before the job's start position.
-    CommittedEarlierRows,
+    /// It may have added, changed and removed any.
+    ExchangedRows,
+    /// Another table took the name. The tool of an online schema change keeps the rows.
+    Replaced {
+        is_migration: bool,
+    },
     /// Of this column.
     ChangedValues(String),
     /// This column's values are the same, but are printed differently.
     ChangedText(String),
+    /// It deleted a row to which rows of this table may have referred.
+    CascadedDeletion,
+    /// It deleted or updated a row to which this column may have referred.
+    CascadedValues(String),
+    /// It ran a trigger or a function, which may have written this table.
+    SideEffects,
+}
+
+impl UnloggedEffect {
+    /// Whether it comes with an application's writes, and so may come all the time.
+    pub(super) fn is_routine(&self) -> bool {
+        matches!(
+            self,
+            Self::CascadedDeletion | Self::CascadedValues(_) | Self::SideEffects
+        )
+    }
+
+    /// What it means for a table of the script; `None` if its rows stay the same.
+    pub(super) fn gap(&self, table: &CdcTable) -> Option<LogGap> {
+        match self {
+            Self::Truncated | Self::RemovedRows | Self::CascadedDeletion => Some(LogGap::RemovedRows),
+            Self::AddedRows => Some(LogGap::KeptKeys),
+            Self::Replaced { is_migration: true } => Some(LogGap::Suspected),
+            Self::Replaced { .. } | Self::ExchangedRows | Self::SideEffects => Some(LogGap::UnknownKeys),
+            Self::CascadedValues(column) if table.has_key_column(column) => Some(LogGap::RemovedRows),
+            Self::CascadedValues(column) | Self::ChangedValues(column) => {
+                table.read_type(column).map(|_| table.gap_in(column))
+            }
+            Self::ChangedText(column) => table.reads_text_of(column).then(|| table.gap_in(column)),
+        }
+    }
 }
 
 pub(crate) enum ChangeLogEvent<R = Infallible> {
@@ -107,12 +143,12 @@ pub(crate) enum ChangeLogEvent<R = Infallible> {
     Unlogged(SourceTableName, UnloggedEffect, String),
     /// From a log without DDL: the table of the next change, if that is its first in the session or after DDL.
     Described(Rc<LoggedTable>, Box<R>),
-    /// Another table took this name.
-    Replaced(SourceTableName),
     /// The log has changes of this table that cannot be read.
     Unreadable(SourceTableName, CdcError),
     /// `CdcDatabase::explain` must be called for this table.
     NeedsColumns(SourceTableName),
+    /// `CdcDatabase::consult_catalog` must be called.
+    NeedsCatalog,
     /// `CdcDatabase::rewind` must be called.
     NeedsRewind,
 }

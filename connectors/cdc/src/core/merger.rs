@@ -11,6 +11,7 @@ use super::bugs::CdcBug;
 use super::chunk::{ChunkCursor, KeyedHalf, TableChunk, WithheldRow};
 use super::error::{CdcError, CdcResult, START_AGAIN};
 use super::feed::TableFeed;
+use super::gap::LogGap;
 use super::log::{
     BeforeImage, ChangeLog, LogKind, LogShortfall, LoggedChange, LoggedTable, RowOperation, SnapshotView,
     UnloggedEffect,
@@ -141,6 +142,9 @@ impl<'a, K: LogKind> TableMerger<'a, K> {
         if std::mem::take(&mut self.rows_seen) > 0 {
             position.rows_skipped = 0;
         }
+        if !self.feed.is_ahead {
+            position.losses.end_transaction();
+        }
         let is_later = |own: &K::Position| !log.has_reached(own);
         self.feed.is_ahead = self.feed.is_ahead && position.log.as_ref().is_some_and(is_later);
     }
@@ -177,6 +181,7 @@ impl<'a, K: LogKind> TableMerger<'a, K> {
             return Ok(());
         }
         let route = self.route(logged, is_replaying)?;
+        self.expect_change(&route, change);
         let table = &self.feed.table;
         // Until a requested resnapshot begins, only state gets new rows, and only those of new keys.
         let is_emitted = |_: &ChunkKey| {
@@ -192,6 +197,25 @@ impl<'a, K: LogKind> TableMerger<'a, K> {
         let change = change.clone();
         self.deferred.push(DeferredChange { route, change, key });
         Ok(())
+    }
+
+    /// Keeps up to date which rows a resnapshot must find.
+    fn expect_change(&mut self, route: &TableRoute, change: &LoggedChange<K::Transaction>) {
+        if self.feed.position.expected_rows.is_none() || !self.feed.table.is_plain_copy() {
+            return;
+        }
+        let (before_kind, after_kind) = route.kinds(&self.feed.table, change);
+        for (image, is_counted, is_removed) in [
+            (&change.before, before_kind == Some(RowKind::Delete), true),
+            (&change.after, after_kind == Some(RowKind::Insert), false),
+        ] {
+            if is_counted {
+                let row = self
+                    .pending
+                    .push(&route.projection, image, None, change.commit_ms);
+                self.feed.expect_row(&self.pending, row, is_removed);
+            }
+        }
     }
 
     /// `is_gone` tells that a later change deletes the new row, whose values are incomplete.
@@ -293,28 +317,30 @@ impl<'a, K: LogKind> TableMerger<'a, K> {
         how: &str,
         transaction: K::Transaction,
     ) -> CdcResult<()> {
-        use UnloggedEffect::{
-            AddedRows, ChangedText, ChangedValues, CommittedEarlierRows, RemovedRows, Truncated,
-        };
+        use UnloggedEffect::{ChangedText, ChangedValues, Replaced, Truncated};
         let table = self.feed.table.clone();
-        let matters = match effect {
-            Truncated | RemovedRows | AddedRows => true,
-            CommittedEarlierRows => table.startup.has_snapshot(),
-            ChangedValues(column) => table.read_type(column).is_some(),
-            ChangedText(column) => table.reads_text_of(column),
+        let Some(gap) = effect.gap(&table).filter(|_| table.matches(name)) else {
+            return Ok(());
         };
-        if !(matters && table.matches(name) && self.is_new(transaction)) {
+        // The next session may know other foreign keys and triggers, so their effects do not count as changes.
+        let is_new = match effect.is_routine() || matches!(effect, Replaced { .. }) {
+            true => !self.feed.is_ahead && self.rows_seen >= self.feed.position.rows_skipped,
+            false => self.is_new(transaction),
+        };
+        self.note_dropped(transaction);
+        if !is_new {
             return Ok(());
         }
-        self.note_dropped(transaction);
+        let is_deferred =
+            effect.is_routine() && self.feed.resnapshot_phase() == Some(ResnapshotPhase::Reading);
         // A sink without state before it may have rows of a failed attempt that the restored snapshot has not reached.
         let may_be_in_sink = self.forwards_retractions()
             && table.resnapshot == ResnapshotEffect::Overwrites
-            && matches!(effect, Truncated | RemovedRows)
+            && gap == LogGap::RemovedRows
             && !CdcBug::TruncateForgetsFailedAttempt.is_seeded();
         let position = &mut self.feed.position;
         if let Some(place) = position.snapshot.tables.iter().position(|own| own == name) {
-            let is_outdated = place == 0 && !CdcBug::ChunkSurvivesTruncate.is_seeded();
+            let is_outdated = place == 0 && !is_deferred && !CdcBug::ChunkSurvivesTruncate.is_seeded();
             if let Some(cursor) = self.cursor.as_mut().filter(|_| is_outdated) {
                 cursor.withheld = None;
             }
@@ -324,6 +350,7 @@ impl<'a, K: LogKind> TableMerger<'a, K> {
             }
             position.has_rows |= may_be_in_sink;
         }
+        let needs_rows = gap == LogGap::RemovedRows || matches!(effect, ChangedValues(_) | ChangedText(_));
         match effect {
             Truncated if self.feed.can_truncate(name) => {
                 self.marker = Some(SnapshotMarker::Truncate);
@@ -334,10 +361,33 @@ impl<'a, K: LogKind> TableMerger<'a, K> {
                 }
                 Ok(())
             }
-            Truncated | RemovedRows => self.feed.lose_rows(name, how),
-            ChangedValues(_) | ChangedText(_) if !self.feed.position.has_rows => Ok(()),
-            _ => self.feed.diverge(name, how),
+            _ if needs_rows && !self.feed.position.has_rows => Ok(()),
+            _ if gap == LogGap::Suspected => {
+                self.feed
+                    .doubt(name, how, "the job takes the tool to have kept the rows");
+                Ok(())
+            }
+            _ => self.bridge_gap(name, gap, how, is_deferred),
         }
+    }
+
+    fn bridge_gap(
+        &mut self,
+        name: &SourceTableName,
+        gap: LogGap,
+        how: &str,
+        is_deferred: bool,
+    ) -> CdcResult<()> {
+        let repairs = |feed: &mut TableFeed<'_, K::Position>, gap| match is_deferred {
+            true => feed.repairs_later(name, gap, how),
+            false => feed.repairs(name, gap, how),
+        };
+        if !repairs(&mut self.feed, gap) {
+            self.feed.block_in_transaction(name, gap, how)?;
+            // The rows that are left may have changed too.
+            repairs(&mut self.feed, LogGap::KeptKeys);
+        }
+        Ok(())
     }
 
     /// Gives the undecided rows their kinds, and withholds those that the snapshot has not passed.
@@ -399,6 +449,11 @@ impl<'a, K: LogKind> TableMerger<'a, K> {
                 }
             }
         }
+        if feed.position.is_dry_run() {
+            for kind in &mut self.pending.kinds {
+                kind.take_if(|kind| *kind != RowKind::Delete);
+            }
+        }
         let rows = self.pending.take_batch(&feed.table)?;
         debug_assert!(
             rows.is_none() || self.marker.is_none(),
@@ -419,7 +474,7 @@ impl<'a, K: LogKind> TableMerger<'a, K> {
 
     /// Puts a resnapshot that has become necessary into the position.
     pub(super) fn settle_resnapshot(&mut self) {
-        if self.feed.is_outdated.take() {
+        if std::mem::take(&mut self.feed.is_outdated) {
             self.feed.position.request_resnapshot();
             self.cursor = None;
         }
@@ -444,7 +499,8 @@ impl<'a, K: LogKind> TableMerger<'a, K> {
         let position = &self.feed.position;
         let Some(mut shape) = shape else {
             if position.snapshot.last_key.is_some() {
-                self.feed.lose_rows(name, "was dropped during its snapshot")?;
+                self.feed
+                    .lose_rows(name, LogGap::RemovedRows, "was dropped during its snapshot")?;
             }
             self.finish_table();
             return Ok(());

@@ -14,6 +14,7 @@ pub(crate) mod database;
 pub(crate) mod error;
 pub(crate) mod feed;
 mod follower;
+pub(crate) mod gap;
 pub(crate) mod log;
 mod lookup;
 mod merger;

@@ -1,5 +1,6 @@
 //! What a checkpoint stores of a table.
 
+use super::gap::{ExpectedRows, PassedLosses};
 use super::shape::{ChunkKey, ChunkKeySorting, SourceTableName};
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
@@ -34,6 +35,14 @@ pub(crate) struct CdcKeySum {
     /// The names of the hashed columns.
     pub columns: Arc<Vec<String>>,
     pub sum: u64,
+}
+
+impl CdcKeySum {
+    pub(super) fn add(&mut self, hash: u64, is_removed: bool) {
+        self.sum = self
+            .sum
+            .wrapping_add(if is_removed { hash.wrapping_neg() } else { hash });
+    }
 }
 
 /// What remains of the snapshot.
@@ -88,6 +97,14 @@ pub(crate) struct CdcPosition<L: LogPosition> {
     /// Present while the snapshot is taken again.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub resnapshot: Option<ResnapshotPhase>,
+    /// Whether another one must follow it, for changes that its chunks may have missed.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub repeats_resnapshot: bool,
+    /// What it must find, unless rows came or went without the log. `None` if that is not known.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub expected_rows: Option<ExpectedRows>,
+    #[serde(default, skip_serializing_if = "PassedLosses::is_empty")]
+    pub losses: PassedLosses,
     /// The number of rows that the job has, if it has counted from the first. Only a sink with as many is truncated.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub row_count: Option<i64>,
@@ -118,6 +135,9 @@ impl<L: LogPosition> CdcPosition<L> {
             snapshot: CdcSnapshotProgress::default(),
             key_order: Vec::new(),
             resnapshot: None,
+            repeats_resnapshot: false,
+            expected_rows: None,
+            losses: PassedLosses::default(),
             row_count: None,
             key_sum: None,
             tables: Arc::default(),
@@ -129,6 +149,12 @@ impl<L: LogPosition> CdcPosition<L> {
     }
 
     pub(crate) fn encode(&self) -> serde_json::Result<Vec<u8>> {
+        // Release 0.5.0 would continue a dry run as if it had emitted its rows.
+        if self.is_dry_run() && self.resnapshot == Some(ResnapshotPhase::Reading) {
+            let mut requested = self.clone();
+            requested.request_resnapshot();
+            return requested.encode();
+        }
         let mut bytes = vec![VERSION];
         serde_json::to_writer(&mut bytes, self)?;
         Ok(bytes)
@@ -141,8 +167,27 @@ impl<L: LogPosition> CdcPosition<L> {
         serde_json::from_slice(bytes.strip_prefix(&[VERSION])?).ok()
     }
 
+    pub(super) fn is_dry_run(&self) -> bool {
+        self.expected_rows.as_ref().is_some_and(|rows| rows.is_dry_run)
+    }
+
+    /// What a resnapshot must find that is under way, or is requested now.
+    pub(super) fn rows_to_expect(&self) -> Option<ExpectedRows> {
+        if self.resnapshot.is_some() || self.expected_rows.is_some() || !self.snapshot.tables.is_empty() {
+            return self.expected_rows.clone();
+        }
+        Some(ExpectedRows {
+            count: self.row_count?,
+            keys: self.key_sum.clone(),
+            cause: None,
+            is_dry_run: false,
+        })
+    }
+
     /// Abandons a snapshot that is under way.
     pub(crate) fn request_resnapshot(&mut self) {
+        self.expected_rows = self.rows_to_expect();
+        self.repeats_resnapshot = false;
         self.resnapshot = Some(ResnapshotPhase::Requested);
         self.snapshot = CdcSnapshotProgress::default();
         self.key_order.clear();

@@ -87,7 +87,7 @@ impl TableRoute {
 
 /// A change is older than a column that the job reads. NULL is not its value if the column had another name then.
 fn check_added_column<L: LogPosition>(
-    feed: &TableFeed<'_, L>,
+    feed: &mut TableFeed<'_, L>,
     logged: &LoggedTable,
     column: &str,
 ) -> CdcResult<()> {
@@ -104,7 +104,7 @@ fn check_added_column<L: LogPosition>(
             "was changed before it had the column '{column}', which may have been renamed from '{}'",
             former.name
         );
-        return feed.diverge(name, &how);
+        return feed.diverge(name, feed.table.gap_in(column), &how);
     }
     feed.warn(
         "columns that are NULL in changes from before their table was altered",

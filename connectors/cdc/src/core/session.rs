@@ -113,10 +113,11 @@ async fn start_position<D: CdcDatabase>(
     }
     let startup = &subscription.table.startup;
     let mut position = CdcPosition::at(None);
-    if subscription.has_skipped_log {
+    if let Some(skipped) = &subscription.skipped_log {
         position.log = Some(database.start_position(&CdcStartup::Initial).await?);
         position.request_resnapshot();
         position.has_rows = true;
+        position.losses = skipped.pass(subscription)?;
         return Ok(position);
     }
     if has_log {
@@ -265,7 +266,7 @@ impl<'a, D: CdcDatabase, H: CdcHost<D::Position>> CaptureSession<'a, D, H> {
                     let table = merger.feed.table.clone();
                     self.follower.flush().await?;
                     let merger = &mut self.follower.mergers[index];
-                    merger.feed.position.resnapshot = None;
+                    merger.feed.end_resnapshot()?;
                     merger.marker = Some(SnapshotMarker::End);
                     self.follower.deliver(index, true).await?;
                     tracing::info!(reader = self.label, table = %table.name, "the resnapshot is complete");
@@ -289,6 +290,14 @@ impl<'a, D: CdcDatabase, H: CdcHost<D::Position>> CaptureSession<'a, D, H> {
         // The merger has dropped the rows of a table that was created meanwhile.
         let matching = shapes(&mut follower.database, &table, true).await?;
         let merger = &mut follower.mergers[index];
+        // No count decides these any more.
+        for change in merger.feed.position.suspected.clone() {
+            audit::leave_in_doubt(
+                &mut merger.feed,
+                &change.table,
+                "a resnapshot deletes no rows from a sink",
+            );
+        }
         let names = matching.iter().map(|shape| shape.name.clone()).collect();
         merger.feed.position.begin_resnapshot(names);
         merger.feed.begin_key_sum();
@@ -314,16 +323,16 @@ impl<'a, D: CdcDatabase, H: CdcHost<D::Position>> CaptureSession<'a, D, H> {
 
     async fn audit_table(&mut self, index: usize, name: &SourceTableName) -> CdcResult<bool> {
         let follower = &mut self.follower;
-        let feed = &follower.mergers[index].feed;
+        let feed = &mut follower.mergers[index].feed;
         // They stay in the position until they are decided, so that a restart counts again.
         let mut others = feed.position.suspected.clone();
         let earlier = ..others.len();
         others.retain(|change| change.table != *name);
         match feed.counted_id(name) {
-            None => audit::warn_of_doubt(feed, name, "the job has not read all of its rows and changes"),
+            None => audit::leave_in_doubt(feed, name, "the job has not read all of its rows and changes"),
             Some(id) => match follower.database.count_rows(name).await? {
                 CountOutcome::Postponed => return Ok(false),
-                CountOutcome::Unavailable(reason) => audit::warn_of_doubt(feed, name, &reason),
+                CountOutcome::Unavailable(reason) => audit::leave_in_doubt(feed, name, &reason),
                 CountOutcome::Counted(counted) => {
                     follower.mergers[index].audit = Some((id, counted));
                     follower.catch_up().await?;

@@ -1,18 +1,17 @@
 //! What passes between the core and a table's reader, and what lasts from one session to the next.
 
 use super::bugs::CdcBug;
-use super::error::CdcError;
+use super::error::{CdcError, CdcResult};
+use super::gap::PassedLosses;
 use super::position::{CdcPosition, LogPosition, ResnapshotPhase};
 use super::table::CdcTable;
 use arrow::record_batch::RecordBatch;
 use holdfast_dataflow::connector::RowKind;
+use holdfast_dataflow::loss::Loss;
 use holdfast_dataflow::resnapshot::{ResnapshotEffect, SnapshotMarker};
 use holdfast_dataflow::warnings::Warnings;
 use std::collections::VecDeque;
 use std::sync::Arc;
-
-pub(super) const UNREPAIRED: &str =
-    "gaps in the log whose deletions a resnapshot cannot repair, so those rows stay in the sink";
 
 pub(crate) struct CdcDelivery<L: LogPosition> {
     pub rows: Option<(RecordBatch, Vec<RowKind>)>,
@@ -38,6 +37,40 @@ pub(crate) struct CdcReaderStatus {
     pub truncates_sinks: bool,
 }
 
+/// What is kept of a position that was given up.
+pub(crate) struct SkippedLog {
+    cause: CdcError,
+    losses: PassedLosses,
+}
+
+impl SkippedLog {
+    /// Blocks a job that needs the skipped deletions. Returns the losses of the new position.
+    pub(super) fn pass<L: LogPosition>(&self, subscription: &CdcSubscription<L>) -> CdcResult<PassedLosses> {
+        let table = &subscription.table;
+        let mut losses = self.losses;
+        losses.end_transaction();
+        if table.resnapshot == ResnapshotEffect::Differences || table.skipped_operations.contains(&b'd') {
+            return Ok(losses);
+        }
+        let loss = Loss::new(
+            "gaps in the log whose deletions a resnapshot cannot repair, so those rows stay in the sink",
+            &format!("{} {}", table.name, losses.count),
+            format!(
+                "table '{}': the resnapshot must skip a part of the log, and cannot repair the deletions in it, because no state \
+                 has the old rows; empty the sink, or delete the rows there that the table no longer has, and accept the loss; \
+                 the log cannot be read: {}",
+                table.name, self.cause
+            ),
+        );
+        subscription
+            .warnings
+            .block_unless_accepted(&loss)
+            .map_err(CdcError)?;
+        losses.count += 1;
+        Ok(losses)
+    }
+}
+
 /// A table of one attempt. It outlives sessions.
 pub(crate) struct CdcSubscription<L: LogPosition> {
     pub table: Arc<CdcTable>,
@@ -48,8 +81,8 @@ pub(crate) struct CdcSubscription<L: LogPosition> {
     pub is_resumable: bool,
     /// Whether an earlier attempt may have written rows from after the position to a sink.
     pub is_restored: bool,
-    /// Whether a resnapshot has given up the position, from which the log could not be read.
-    pub has_skipped_log: bool,
+    /// Present if a resnapshot has given up the position, from which the log could not be read.
+    pub skipped_log: Option<SkippedLog>,
     /// In this attempt.
     pub has_delivered_rows: bool,
 }
@@ -66,7 +99,7 @@ impl<L: LogPosition> CdcSubscription<L> {
             is_restored: restored.is_some(),
             position: restored,
             is_resumable: true,
-            has_skipped_log: false,
+            skipped_log: None,
             has_delivered_rows: false,
         }
     }
@@ -83,17 +116,15 @@ impl<L: LogPosition> CdcSubscription<L> {
 
     /// After a permanent error, a table that awaits a resnapshot gives its position up, once. Returns whether it has.
     pub(super) fn skip_log(&mut self, error: &CdcError) -> bool {
-        if error.is_transient() || self.has_skipped_log || !self.awaits_resnapshot() {
+        if error.is_transient() || error.is_loss() || self.skipped_log.is_some() || !self.awaits_resnapshot()
+        {
             return false;
         }
-        self.position = None;
-        self.has_skipped_log = true;
-        let table = &self.table;
-        tracing::warn!(table = %table.name, %error, "the resnapshot continues at the end of the log");
-        if table.resnapshot != ResnapshotEffect::Differences {
-            let example = || format!("table '{}': {error}", table.name);
-            self.warnings.report(UNREPAIRED, 1, example);
-        }
+        self.skipped_log = self.position.take().map(|position| SkippedLog {
+            cause: error.clone(),
+            losses: position.losses,
+        });
+        tracing::warn!(table = %self.table.name, %error, "the resnapshot continues at the end of the log");
         true
     }
 }

@@ -1,5 +1,6 @@
 //! A table of the script: which of the database's tables it matches, the columns that the job reads, and what its plan needs.
 
+use super::gap::LogGap;
 use super::shape::SourceTableName;
 use arrow::datatypes::{DataType, SchemaRef};
 use holdfast_dataflow::connector::Changelog;
@@ -122,6 +123,36 @@ impl CdcTable {
             read = Some(element.data_type());
         }
         matches!(read, Some(DataType::Utf8 | DataType::Binary))
+    }
+
+    pub(crate) fn has_key_column(&self, name: &str) -> bool {
+        self.columns.iter().any(|column| {
+            let own = self.schema.field(column.field).name();
+            column.is_key
+                && column.source == CdcColumnSource::Stored
+                && own.to_lowercase() == name.to_lowercase()
+        })
+    }
+
+    /// The gap that other values in a column are. A [`KeyChecksum`] ignores how a text is spelled, so it shows only of an
+    /// integer that it has stayed the same.
+    pub(crate) fn gap_in(&self, column: &str) -> LogGap {
+        match self.read_type(column).filter(|_| self.has_key_column(column)) {
+            None => LogGap::KeptKeys,
+            Some(key) if key.is_integer() => LogGap::RewrittenKeys,
+            Some(_) => LogGap::RemovedRows,
+        }
+    }
+
+    /// Whether a [`KeyChecksum`] covers all of the key that the database stores.
+    pub(crate) fn hashes_whole_key(&self) -> bool {
+        let is_stored_key = |column: &&CdcColumn| column.is_key && column.source == CdcColumnSource::Stored;
+        self.columns.iter().filter(is_stored_key).count() == self.hashed_columns().count()
+    }
+
+    /// Whether each row overwrites the one with its key in a sink, whatever its other values are.
+    pub(crate) fn is_plain_copy(&self) -> bool {
+        self.resnapshot == ResnapshotEffect::Overwrites && self.retracts_by_key
     }
 
     /// The key's columns that a [`KeyChecksum`] covers, each with its index among those that the job reads.

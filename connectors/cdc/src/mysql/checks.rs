@@ -2,7 +2,6 @@
 
 use super::layout::BinlogColumn;
 use super::server::MySqlSource;
-use super::statement::has_cascade;
 use super::stream::{GRANT_ADVICE, warn};
 use super::value::BinlogEncoding;
 use crate::core::error::{CdcError, CdcResult, START_AGAIN};
@@ -10,9 +9,7 @@ use crate::core::shape::SourceTableName;
 use crate::core::table::CdcTable;
 use crate::position::{ServerFeed, ServerSubscription};
 use crate::sql::{query_if_possible, with_advice};
-use holdfast_sql_client::SqlDialect;
 
-pub(super) const CASCADES: &str = "tables with cascading foreign keys, whose effects the binlog may lack";
 /// The column `Replica_SQL_Running` of `SHOW REPLICA STATUS`.
 const SQL_THREAD_RUNNING: usize = 11;
 
@@ -57,13 +54,6 @@ impl MySqlSource {
         )))
     }
 
-    /// MariaDB hides `information_schema.REFERENTIAL_CONSTRAINTS` from a user who may only `SELECT`.
-    pub(super) async fn has_cascade(&mut self, name: &SourceTableName) -> CdcResult<bool> {
-        let sql = format!("SHOW CREATE TABLE {}", name.sql(SqlDialect::MySql));
-        let rows = query_if_possible::<2>(&mut self.control, &sql).await?;
-        Ok(rows.iter().any(|[_, definition]| has_cascade(definition)))
-    }
-
     fn logs_replicated_changes(&self) -> bool {
         ["log_slave_updates", "log_replica_updates"]
             .iter()
@@ -104,9 +94,6 @@ impl MySqlSource {
         let mut reads_times = false;
         for name in names.iter().copied() {
             self.check_logged(&filters, table, name)?;
-            if self.has_cascade(name).await? {
-                warn(table, warnings, CASCADES, &name.to_string());
-            }
             let is_read = |column: &&BinlogColumn| table.read_type(&column.name).is_some();
             for column in self.described.get(name).into_iter().flatten().filter(is_read) {
                 if BinlogEncoding::of(column) == BinlogEncoding::Skipped {

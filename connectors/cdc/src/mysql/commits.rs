@@ -2,13 +2,15 @@
 
 use super::server::MySqlSource;
 use super::visibility::{CommitSample, EarlierCommits};
-use crate::core::error::CdcResult;
-use crate::position::ServerFeed;
+use crate::core::error::{CdcError, CdcResult};
 use crate::sql::query_if_possible;
+use holdfast_dataflow::loss::Loss;
 use std::time::{Duration, Instant};
 
 /// An XA transaction that stays prepared for longer may be abandoned. The snapshot begins, and its commit stops the job.
 const PREPARED_TIMEOUT: Duration = Duration::from_secs(10);
+/// For so long the snapshot looks for a moment in which a server that hides its commits runs no statement.
+const QUIET_TIMEOUT: Duration = Duration::from_secs(5);
 /// Newer servers have `source` for `master` in these names.
 const SEMI_SYNC_STATUS: &str = "SHOW GLOBAL STATUS LIKE 'Rpl_semi_sync_%'";
 /// The transactions that are being committed. An idle thread may keep the state of its last commit.
@@ -32,33 +34,49 @@ impl MySqlSource {
                 .filter_map(|[_, value]| value.parse::<u64>().ok())
                 .sum::<u64>()
         };
-        let committing = query_if_possible::<2>(&mut self.control, COMMITTING).await?;
+        let committing = self.running_commits().await?;
         let waits = CommitSample {
             committing: committing.into_iter().collect(),
             running: count("_wait_sessions"),
             ended: count("_yes_tx") + count("_no_tx"),
         };
+        // A wait for a semi-synchronous replica is not hidden, and has its own warning.
+        let may_hide_commit =
+            self.shows_commits == Some(false) && !waits.committing.is_empty() && waits.running == 0;
+        self.busy_since = may_hide_commit.then(|| self.busy_since.unwrap_or(now));
         Ok(self.horizon.advance(now, waits))
     }
 
-    /// Warns of a snapshot that has to assume how long a commit takes.
-    pub(super) async fn warn_of_hidden_commits(&mut self, feed: &ServerFeed<'_>) -> CdcResult<()> {
-        if self.server.is_mariadb || self.starts_at_gtids {
-            return Ok(());
-        }
+    /// A server that hides them may have one whenever another session runs a statement. One placeholder stands for those.
+    async fn running_commits(&mut self) -> CdcResult<Vec<[String; 2]>> {
         if self.shows_commits.is_none() {
             let rows = query_if_possible::<1>(&mut self.control, SHOWS_COMMITS).await?;
             self.shows_commits = Some(!rows.is_empty());
         }
-        if self.shows_commits == Some(false) {
-            let what = "snapshots that may miss a commit which takes more than a second";
-            feed.subscription.warnings.set(what, 1, || {
-                format!(
-                    "table '{}': the server shows neither GTIDs nor running commits; set gtid_mode = ON, or on MySQL 8 and \
-                     later enable performance_schema and grant SELECT on it",
-                    feed.table.name
-                )
-            });
+        if self.shows_commits == Some(true) || self.assumes_commit_time {
+            return query_if_possible(&mut self.control, COMMITTING).await;
+        }
+        let [_, running] = self
+            .control
+            .query_row("SHOW GLOBAL STATUS LIKE 'Threads_running'")
+            .await?;
+        // This query, the job's stream of the binlog, and the scheduler.
+        let harmless = 2 + u64::from(self.variable("event_scheduler") == "ON");
+        let is_quiet = running.parse::<u64>().is_ok_and(|running| running <= harmless);
+        Ok(Vec::from_iter((!is_quiet).then(Default::default)))
+    }
+
+    fn assume_commit_time(&mut self) -> CdcResult<()> {
+        let loss = Loss::new(
+            "snapshots that may miss a commit which takes more than a second",
+            &self.server.id,
+            "the snapshot may miss a commit: other sessions keep running statements, and the server shows neither GTIDs nor \
+             running commits; set gtid_mode = ON, or on MySQL 8 and later enable performance_schema and grant SELECT on it; \
+             then, or if no commit takes more than a second, accept the loss",
+        );
+        if !self.assumes_commit_time {
+            self.warnings.block_unless_accepted(&loss).map_err(CdcError)?;
+            self.assumes_commit_time = true;
         }
         Ok(())
     }
@@ -80,6 +98,13 @@ impl MySqlSource {
             // A position's GTIDs were found in `gtid_executed`, which has only visible commits.
             self.starts_at_gtids || self.visibility_horizon().await? >= earlier.time
         };
+        if !are_visible
+            && self
+                .busy_since
+                .is_some_and(|since| since.elapsed() >= QUIET_TIMEOUT)
+        {
+            self.assume_commit_time()?;
+        }
         let awaits_xa = earlier.time.elapsed() < PREPARED_TIMEOUT
             && prepared.iter().any(|id| earlier.prepared.contains(id));
         self.earlier_commits = Some(earlier);

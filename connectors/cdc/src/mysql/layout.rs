@@ -339,9 +339,7 @@ impl ColumnAlteration {
                 let types = column.declared.as_ref().zip(definition.declared.as_ref());
                 definition.is_generated
                     || definition.charset.as_deref().is_some_and(loses_characters)
-                    || types.is_some_and(|(old, new)| {
-                        !stored(old).is_kept_by(&stored(new), SqlDialect::MySql, is_strict)
-                    })
+                    || types.is_some_and(|(old, new)| !stored(old).is_kept_by(&stored(new), is_strict))
             }
             _ => false,
         }

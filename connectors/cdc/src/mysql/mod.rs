@@ -1,6 +1,8 @@
 //! MySQL and MariaDB as the core's database.
 
 mod binlog;
+pub(super) mod cascades;
+mod catalog;
 mod checks;
 mod commits;
 pub(super) mod gtid;
@@ -171,6 +173,7 @@ impl CdcDatabase for MySqlSource {
 
     async fn capture(&mut self, subscription: &ServerSubscription, tables: &[TableShape]) -> CdcResult<()> {
         let names: Vec<_> = tables.iter().map(|shape| &shape.name).collect();
+        self.warnings = subscription.warnings.clone();
         self.check_subscription(subscription, &names).await
     }
 
@@ -273,7 +276,7 @@ impl CdcDatabase for MySqlSource {
                 subscription.table.startup,
                 CdcStartup::Initial | CdcStartup::Latest
             );
-            subscription.position.is_none() && (is_current || subscription.has_skipped_log)
+            subscription.position.is_none() && (is_current || subscription.skipped_log.is_some())
         };
         let is_fresh = |name: &&SourceTableName| {
             subscriptions
@@ -287,6 +290,15 @@ impl CdcDatabase for MySqlSource {
                 let layout = self.current_layout(&name).await?;
                 Arc::make_mut(&mut from.layouts).insert_captured(layout);
             }
+        }
+        if self.logs_cascades() {
+            from.cascading_keys = Arc::default();
+        }
+        for key in self
+            .cascading_keys(self.described.keys().cloned().collect())
+            .await?
+        {
+            Arc::make_mut(&mut from.cascading_keys).add(key);
         }
         let tables = subscriptions
             .iter()
@@ -315,26 +327,16 @@ impl CdcDatabase for MySqlSource {
     }
 
     async fn explain(&mut self, log: &mut BinlogStream, name: &SourceTableName) -> CdcResult<()> {
-        if self.has_cascade(name).await? {
-            for subscriber in log
-                .subscribers
-                .iter()
-                .filter(|subscriber| subscriber.table.matches(name))
-            {
-                warn(
-                    &subscriber.table,
-                    &subscriber.warnings,
-                    checks::CASCADES,
-                    &name.to_string(),
-                );
-            }
-        }
         let mut layout = self.current_layout(name).await?;
         let decoder = &mut log.active().decoder;
         if decoder.lacks_layout(name) {
             self.undo_later_statements(&mut layout, decoder).await?;
         }
         decoder.explain(layout)
+    }
+
+    async fn consult_catalog(&mut self, log: &mut BinlogStream) -> CdcResult<()> {
+        self.answer_questions(&mut log.active().decoder).await
     }
 
     async fn rewind(&mut self, log: &mut BinlogStream) -> CdcResult<()> {
@@ -357,10 +359,6 @@ impl CdcDatabase for MySqlSource {
 
     async fn sees_earlier_commits(&mut self) -> CdcResult<bool> {
         self.poll_earlier_commits().await
-    }
-
-    async fn may_snapshot(&mut self, feed: &ServerFeed<'_>) -> CdcResult<bool> {
-        self.warn_of_hidden_commits(feed).await.map(|()| true)
     }
 
     async fn are_at_most(

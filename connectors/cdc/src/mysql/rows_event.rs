@@ -180,6 +180,16 @@ fn has_bit(bitmap: &[u8], index: usize) -> bool {
 impl BinlogTable {
     /// `present` tells which columns the row has.
     fn read_row(&self, present: &[u8], rows: &mut LogBytes<'_>, image: &mut RowImage) -> Option<()> {
+        self.read_row_with(present, rows, image, BinlogType::read)
+    }
+
+    fn read_row_with(
+        &self,
+        present: &[u8],
+        rows: &mut LogBytes<'_>,
+        image: &mut RowImage,
+        read_value: impl Fn(&BinlogType, &mut LogBytes<'_>, &mut RowImage) -> Option<()>,
+    ) -> Option<()> {
         image.clear();
         let count = (0..self.types.len())
             .filter(|index| has_bit(present, *index))
@@ -194,12 +204,38 @@ impl BinlogTable {
             if has_bit(nulls, logged) {
                 image.cells.push(ImageCell::Null);
             } else {
-                stored.read(rows, image)?;
+                read_value(stored, rows, image)?;
             }
             logged += 1;
         }
         Some(())
     }
+
+    /// For each column, whether any row of an update changes its bytes. `rows` begins with the number of columns.
+    pub(super) fn changed_columns(&self, mut rows: LogBytes<'_>) -> Option<Vec<bool>> {
+        let count = rows.packed().filter(|count| *count == self.types.len())?;
+        let old_columns = rows.take(count.div_ceil(8))?;
+        let new_columns = rows.take(count.div_ceil(8))?;
+        let mut changed = vec![false; count];
+        let [mut before, mut after] = [RowImage::default(), RowImage::default()];
+        while !rows.0.is_empty() {
+            self.read_row_with(old_columns, &mut rows, &mut before, read_bytes)?;
+            self.read_row_with(new_columns, &mut rows, &mut after, read_bytes)?;
+            for index in (0..count).filter(|index| has_bit(new_columns, *index)) {
+                changed[index] |= !has_bit(old_columns, index) || before.value(index) != after.value(index);
+            }
+        }
+        Some(changed)
+    }
+}
+
+/// Reads a value as the binlog has it, which needs neither its character set nor its labels.
+fn read_bytes(stored: &BinlogType, rows: &mut LogBytes<'_>, image: &mut RowImage) -> Option<()> {
+    let bytes = rows.0;
+    stored.read(rows, image)?;
+    image.cells.pop();
+    image.push(Some(&bytes[..bytes.len() - rows.0.len()]));
+    Some(())
 }
 
 /// The rows of the event that is being read.

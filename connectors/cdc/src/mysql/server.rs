@@ -1,6 +1,7 @@
 //! A session's connections to MySQL or MariaDB, and what they ask about tables and positions.
 
 use super::binlog::BinlogDecoder;
+use super::catalog::KnownSideEffects;
 use super::gtid::GtidSet;
 use super::layout::{BinlogColumn, BinlogLayout};
 use super::look_ahead::BinlogLookAhead;
@@ -14,6 +15,7 @@ use crate::core::shape::SourceTableName;
 use crate::options::LogAccess;
 use crate::position::{BinlogMark, BinlogPosition, file_number};
 use crate::sql::{query_if_possible, with_advice};
+use holdfast_dataflow::warnings::Warnings;
 use holdfast_sql_client::{SqlDialect, WireConnection};
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -27,7 +29,8 @@ const SIDE_ID_BITS: u32 = 0b11 << 30;
 const COLLATION_TABLES: [&str; 2] = ["COLLATION_CHARACTER_SET_APPLICABILITY", "COLLATIONS"];
 const VARIABLES: &str = "SHOW GLOBAL VARIABLES WHERE Variable_name IN ('version', 'server_id', 'server_uuid', 'log_bin', \
     'binlog_format', 'binlog_row_image', 'binlog_checksum', 'log_bin_compress', 'gtid_mode', 'lower_case_table_names', \
-    'time_zone', 'system_time_zone', 'read_only', 'log_slave_updates', 'log_replica_updates', 'wsrep_on')";
+    'time_zone', 'system_time_zone', 'read_only', 'log_slave_updates', 'log_replica_updates', 'wsrep_on', \
+    'innodb_native_foreign_keys', 'event_scheduler')";
 
 pub(crate) struct MySqlSource {
     pub(super) access: LogAccess,
@@ -53,6 +56,13 @@ pub(crate) struct MySqlSource {
     pub(super) verified: Vec<BinlogMark>,
     /// Whether the server shows which threads are committing; `None` until that is asked.
     pub(super) shows_commits: Option<bool>,
+    /// Since when a server that hides its commits has run other statements at each sample.
+    pub(super) busy_since: Option<Instant>,
+    /// Whether a user has accepted that the snapshot takes a hidden commit to be visible after a second.
+    pub(super) assumes_commit_time: bool,
+    pub(super) side_effects: KnownSideEffects,
+    /// Those of any of the job's tables.
+    pub(super) warnings: Arc<Warnings>,
     pub(super) look_ahead: Option<BinlogLookAhead>,
     /// Describes a start time from before the server's first binlog file.
     pub(super) start_gap: Option<String>,
@@ -112,6 +122,10 @@ impl MySqlSource {
             files_created_s: BTreeMap::new(),
             verified: Vec::new(),
             shows_commits: None,
+            busy_since: None,
+            assumes_commit_time: false,
+            side_effects: KnownSideEffects::default(),
+            warnings: Arc::default(),
             look_ahead: None,
             start_gap: None,
             variables,

@@ -3,6 +3,7 @@
 //! The server has accepted the statement, so only names and types are picked out and everything else is skipped. A full
 //! parser would fail on each option that a later server adds.
 
+use super::cascades::{CascadingKey, KeyAction};
 use super::layout::{BinlogColumn, BinlogColumnDefinition, ColumnAlteration, ColumnPlacement, UNKNOWN_LABEL};
 use super::tokens::{StatementToken, is_word, tokens};
 use crate::core::shape::SourceTableName;
@@ -51,6 +52,8 @@ pub(super) enum BinlogStatement {
     Rename(Vec<(SourceTableName, SourceTableName)>),
     Drop(SourceTableName),
     DropDatabase(String),
+    /// With the name of a foreign key, or of another constraint.
+    DropConstraint(SourceTableName, String),
     /// The text continues a sentence whose subject is the table.
     Empty(SourceTableName, &'static str),
     /// All rows are removed.
@@ -83,14 +86,19 @@ pub(super) fn charset_of(collation: &str) -> Option<&str> {
         .filter(|name| !name.is_empty() && !name.starts_with("uca"))
 }
 
-/// Whether a table's definition has a foreign key with `CASCADE`, `SET NULL` or `SET DEFAULT`.
-pub(super) fn has_cascade(sql: &str) -> bool {
-    let is_either = |token: &StatementToken, one, other| is_word(token, one) || is_word(token, other);
-    tokens(sql).windows(3).any(|words| {
-        is_word(&words[0], "ON")
-            && is_either(&words[1], "DELETE", "UPDATE")
-            && is_either(&words[2], "CASCADE", "SET")
-    })
+/// The foreign keys with `CASCADE`, `SET NULL` or `SET DEFAULT` in the answer to `SHOW CREATE TABLE`.
+pub(super) fn cascading_keys(sql: &str, table: &SourceTableName, folds_case: bool) -> Vec<CascadingKey> {
+    let tokens = tokens(sql);
+    let list = tokens
+        .iter()
+        .position(|token| *token == StatementToken::Mark('('));
+    let parser = StatementParser {
+        rest: list.map_or(&[], |at| &tokens[at + 1..]),
+        database: &table.schema,
+        folds_case,
+    };
+    let clauses = parser.clauses().into_iter();
+    clauses.filter_map(|clause| clause.cascading_key(table)).collect()
 }
 
 #[derive(Clone, Copy)]
@@ -319,6 +327,37 @@ impl<'a> StatementParser<'a> {
         definition
     }
 
+    fn key_action(mut self, event: &str) -> KeyAction {
+        while !self.rest.is_empty() && !self.eat(event) {
+            self.rest = &self.rest[1..];
+        }
+        if self.eat("CASCADE") {
+            KeyAction::Cascade
+        } else if self.eat("SET") {
+            KeyAction::SetNull
+        } else {
+            KeyAction::Restrict
+        }
+    }
+
+    fn cascading_key(mut self, child: &SourceTableName) -> Option<CascadingKey> {
+        self.eat("CONSTRAINT").then_some(())?;
+        let name = self.name()?;
+        self.eat("FOREIGN KEY").then_some(())?;
+        let columns = self.arguments();
+        self.eat("REFERENCES");
+        let key = CascadingKey {
+            name,
+            child: child.clone(),
+            columns,
+            parent: self.table()?,
+            parent_columns: self.arguments(),
+            on_delete: self.key_action("ON DELETE"),
+            on_update: self.key_action("ON UPDATE"),
+        };
+        (key.on_delete != KeyAction::Restrict || key.on_update != KeyAction::Restrict).then_some(key)
+    }
+
     fn listed_columns(self) -> impl Iterator<Item = (String, BinlogColumnDefinition)> {
         self.clauses()
             .into_iter()
@@ -467,6 +506,13 @@ impl<'a> StatementParser<'a> {
                     table.clone(),
                     "became system-versioned, which is not supported",
                 ));
+            } else if clause.eat_any(&["DROP FOREIGN KEY", "DROP CONSTRAINT"]) {
+                clause.eat("IF EXISTS");
+                statements.extend(
+                    clause
+                        .name()
+                        .map(|name| BinlogStatement::DropConstraint(table.clone(), name)),
+                );
             } else if clause.eat("RENAME") && !clause.eat_any(&["COLUMN", "INDEX", "KEY"]) {
                 clause.eat_any(&["TO", "AS"]);
                 statements.push(BinlogStatement::Rename(vec![(table.clone(), clause.table()?)]));
@@ -682,24 +728,6 @@ mod tests {
                 .map(|column| column.charset.as_str())
                 .collect();
             assert_eq!(charsets.join(","), expected, "{clauses}");
-        }
-    }
-
-    #[test]
-    fn only_the_actions_of_foreign_keys_cascade() {
-        for (definition, expected) in [
-            ("FOREIGN KEY (a) REFERENCES p (id) ON DELETE CASCADE", true),
-            (
-                "FOREIGN KEY (a) REFERENCES p (id) ON DELETE RESTRICT ON UPDATE SET NULL",
-                true,
-            ),
-            ("FOREIGN KEY (a) REFERENCES p (id) ON DELETE NO ACTION", false),
-            (
-                "a timestamp ON UPDATE current_timestamp() COMMENT 'ON DELETE CASCADE'",
-                false,
-            ),
-        ] {
-            assert_eq!(has_cascade(definition), expected, "{definition}");
         }
     }
 

@@ -21,7 +21,7 @@ pub(super) enum HeldEvent {
         operation: RowOperation,
         event_ms: i64,
     },
-    /// Stands for rows that cannot be read, and is rolled back like them.
+    /// Stands for rows that cannot be read or are not logged, and is rolled back like them.
     UnreadableRows(Box<ChangeLogEvent>),
     /// The effect of a statement, which a rollback may not undo.
     Statement(Box<ChangeLogEvent>),

@@ -6,8 +6,8 @@ use crate::core::log::SnapshotView;
 use std::collections::{BTreeSet, VecDeque};
 use std::time::{Duration, Instant};
 
-/// MySQL without GTIDs cannot say which commits a query sees. One that waits for no replica, and that the server does not
-/// show, is taken to need at most this time.
+/// MySQL without GTIDs cannot say which commits a query sees. One that waits for no replica, and that no sample shows as
+/// running, is taken to need at most this time.
 const COMMIT_TIME_MAX: Duration = Duration::from_secs(1);
 /// A commit in the binlog is in one of three stages, each with a group that waits once. The fourth wait begins after it.
 const WAITS_UNTIL_VISIBLE: u64 = 4;

@@ -7,6 +7,7 @@
 use super::captured::{CapturedColumn, CapturedLeaf, CapturedTable, UNKNOWN_LINKS};
 use super::server::{PostgresSource, XidSnapshot, literal, oid_array, parse_lsn, parse_view};
 use crate::core::error::{CdcError, CdcResult, START_AGAIN};
+use crate::core::gap::LogGap;
 use crate::core::position::SuspectedEffect;
 use crate::core::shape::SourceTableName;
 use crate::core::table::CdcTable;
@@ -14,6 +15,7 @@ use crate::declared::{SourceColumnType, reformatted_column};
 use crate::position::ServerFeed;
 use crate::sql::with_advice;
 use holdfast_dataflow::connector::Changelog;
+use holdfast_dataflow::resnapshot::ResnapshotEffect;
 use holdfast_sql_client::SqlDialect;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -68,14 +70,19 @@ pub(super) fn lose_partition(
     feed.position.catalog.departed.insert(oid.to_owned());
     let how = format!("had its partition {partition} dropped or detached");
     if feed.counted_id(name).is_none() || feed.table.skipped_operations.contains(&b't') {
-        return feed.diverge(name, &how);
+        return feed.diverge(name, LogGap::RemovedRows, &how);
     }
     feed.suspect(name, SuspectedEffect::Removed, how);
     Ok(())
 }
 
 /// A table is gone. Changes of it that the log still has stop the job when they come.
-fn lose_table(feed: &mut ServerFeed<'_>, name: &SourceTableName, known: &CapturedTable) -> CdcResult<()> {
+fn lose_table(
+    feed: &mut ServerFeed<'_>,
+    name: &SourceTableName,
+    known: &CapturedTable,
+    gap: LogGap,
+) -> CdcResult<()> {
     let rows = known
         .numeric_oid()
         .and_then(|oid| feed.position.row_counts.get(&oid));
@@ -83,11 +90,17 @@ fn lose_table(feed: &mut ServerFeed<'_>, name: &SourceTableName, known: &Capture
         return Ok(());
     }
     feed.position.catalog.departed.insert(known.oid.clone());
-    feed.lose_rows(name, "was dropped, renamed or removed from the publication")
+    feed.lose_rows(name, gap, "was dropped, renamed or removed from the publication")
+}
+
+/// Whether a snapshot replaces all that the job has of a table. A resnapshot deletes no rows from a sink.
+fn is_replaced_by_snapshot(feed: &ServerFeed<'_>, name: &SourceTableName) -> bool {
+    let keeps_rows = feed.awaits_resnapshot() && feed.table.resnapshot == ResnapshotEffect::Overwrites;
+    feed.awaits_snapshot(name) && !keeps_rows
 }
 
 fn compare_columns(
-    feed: &ServerFeed<'_>,
+    feed: &mut ServerFeed<'_>,
     name: &SourceTableName,
     known: &CapturedTable,
     now: &CapturedTable,
@@ -95,38 +108,33 @@ fn compare_columns(
 ) -> CdcResult<()> {
     // One with a volatile default rewrites the table.
     let has_new_column = known.column_count.is_some() && known.column_count < now.column_count;
+    let mut worst_gap = None;
+    let mut causes = Vec::new();
     for (column, new) in &now.columns {
         let Some(old) = known.columns.get(column) else {
             continue;
         };
         let [from, to] = [old, new].map(|column| SourceColumnType::of_postgres(&column.type_name));
-        if old.number != new.number {
-            feed.diverge(name, &format!("had its column '{column}' replaced by another"))?;
+        causes.push(if old.number != new.number {
+            format!("had its column '{column}' replaced by another")
         } else if feed.table.reads_text_of(column) && from.is_reformatted_by(&to, SqlDialect::Postgres) {
-            feed.diverge(name, &reformatted_column(column))?;
+            reformatted_column(column)
         } else if from == to && !old.labels.iter().all(|label| new.labels.contains(label)) {
-            feed.diverge(
-                name,
-                &format!("had a label of its column '{column}' renamed by ALTER TYPE"),
-            )?;
+            format!("had a label of its column '{column}' renamed by ALTER TYPE")
         } else if is_rewritten && old.xid != new.xid {
-            let is_explained = match from == to {
-                true => old.has_missing_value || (has_new_column && old.properties != new.properties),
-                false => from.is_kept_by(&to, SqlDialect::Postgres, false),
-            };
-            if !is_explained {
-                feed.diverge(
-                    name,
-                    &format!("had the values of its column '{column}' rewritten by ALTER TABLE"),
-                )?;
+            let how = format!("had the values of its column '{column}' rewritten by ALTER TABLE");
+            if from == to && (old.has_missing_value || (has_new_column && old.properties != new.properties)) {
+                feed.doubt(name, &how, "ADD COLUMN and VACUUM FULL can leave the same traces");
+                continue;
             }
-            feed.warn(
-                "columns that ALTER TABLE rewrote; values that a USING clause changed are not in the log",
-                || format!("'{column}' of {name}; if there was such a clause, run `holdfast resnapshot JOB TABLE`"),
-            );
-        }
+            // The catalog does not show whether there was a USING clause.
+            how
+        } else {
+            continue;
+        });
+        worst_gap = worst_gap.max(Some(feed.table.gap_in(column)));
     }
-    Ok(())
+    worst_gap.map_or(Ok(()), |gap| feed.diverge(name, gap, &causes.join(", and ")))
 }
 
 impl PublishedTable {
@@ -309,8 +317,11 @@ impl PostgresSource {
             let captured = feed.position.catalog.captured.clone();
             for (name, known) in captured.iter() {
                 match own.iter().find(|(own, now)| own == name && now.oid == known.oid) {
-                    None => lose_table(feed, name, known)?,
-                    Some((_, now)) if now == known || feed.awaits_snapshot(name) => {}
+                    None if self.shape_of(name).await?.is_some() => {
+                        lose_table(feed, name, known, LogGap::UnknownKeys)?
+                    }
+                    None => lose_table(feed, name, known, LogGap::RemovedRows)?,
+                    Some((_, now)) if now == known || is_replaced_by_snapshot(feed, name) => {}
                     Some((_, now)) => self.compare(feed, name, known, now).await?,
                 }
             }
@@ -318,7 +329,9 @@ impl PostgresSource {
             let how = "was dropped, renamed or removed from the publication";
             if own.is_empty()
                 && !feed.awaits_resnapshot()
-                && !captured.first().is_some_and(|(name, _)| feed.repairs(name, how))
+                && !captured
+                    .first()
+                    .is_some_and(|(name, _)| feed.repairs(name, LogGap::KeptKeys, how))
             {
                 return Err(CdcError::permanent(format!(
                     "table '{}': the publication {} no longer has {}; {START_AGAIN}",
@@ -388,6 +401,7 @@ impl PostgresSource {
         if had_departed {
             return feed.diverge(
                 name,
+                LogGap::UnknownKeys,
                 "was published again, and the job may still have its earlier rows",
             );
         }
@@ -415,15 +429,7 @@ impl PostgresSource {
                     feed.suspect(name, SuspectedEffect::Any, leaf.refilled());
                 }
             } else if is_listed && self.has_row(name, oid, leaf, "true").await? {
-                feed.warn(
-                    "new matching tables whose earlier rows the job does not read",
-                    || {
-                        format!(
-                            "{name} is read from when it was published, because the job takes no snapshot"
-                        )
-                    },
-                );
-                break;
+                return feed.diverge(name, LogGap::KeptKeys, &joined_with_rows(None));
             }
         }
         Ok(())
@@ -439,7 +445,7 @@ impl PostgresSource {
         how: String,
     ) -> CdcResult<()> {
         if self.has_row(name, oid, leaf, &precedes_last_check(feed)).await? {
-            return feed.diverge(name, &how);
+            return feed.diverge(name, LogGap::KeptKeys, &how);
         }
         if self.has_row(name, oid, leaf, "true").await? {
             feed.suspect(name, SuspectedEffect::Added, how);
@@ -473,10 +479,15 @@ impl PostgresSource {
         now: &CapturedTable,
     ) -> CdcResult<()> {
         if !known.memberships.is_empty() && !known.memberships.iter().any(|id| now.memberships.contains(id)) {
-            feed.diverge(name, "was removed from the publication and added again")?;
+            feed.diverge(
+                name,
+                LogGap::UnknownKeys,
+                "was removed from the publication and added again",
+            )?;
         } else if !known.publication_xid.is_empty() && known.publication_xid != now.publication_xid {
             feed.diverge(
                 name,
+                LogGap::UnknownKeys,
                 "may have had operations left out for a time by ALTER PUBLICATION",
             )?;
         }
@@ -486,6 +497,7 @@ impl PostgresSource {
                 None => lose_partition(feed, name, oid, &leaf.name)?,
                 Some(now) if now.links != leaf.links && leaf.links != UNKNOWN_LINKS => feed.diverge(
                     name,
+                    LogGap::UnknownKeys,
                     &format!("had its partition {} detached and attached again", leaf.name),
                 )?,
                 Some(now) if now.file == leaf.file => {}
@@ -538,9 +550,9 @@ impl PostgresSource {
                     feed.suspect(name, SuspectedEffect::Removed, how);
                 }
             } else if is_partition {
-                feed.diverge(name, &leaf.refilled())?;
+                feed.diverge(name, LogGap::UnknownKeys, &leaf.refilled())?;
             } else {
-                feed.lose_rows(name, &leaf.refilled())?;
+                feed.lose_rows(name, LogGap::UnknownKeys, &leaf.refilled())?;
             }
         }
         Ok(())

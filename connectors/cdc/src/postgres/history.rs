@@ -78,7 +78,7 @@ impl PostgresSource {
             // Nothing tells a slot that was kept from one that was created by hand.
             position.suspected.push(SuspectedChange {
                 table: name.clone(),
-                effect: SuspectedEffect::Added,
+                effect: SuspectedEffect::Any,
                 how: "was written before the upgraded server got its replication slot".to_owned(),
             });
         }

@@ -10,6 +10,7 @@ use crate::core::table::CdcTable;
 use crate::options::PublicationMode;
 use crate::position::ServerFeed;
 use crate::sql::with_advice;
+use holdfast_dataflow::loss::Loss;
 use holdfast_dataflow::warnings::REFUSED_WRITES;
 use holdfast_sql_client::SqlDialect;
 use std::collections::{BTreeMap, BTreeSet};
@@ -55,8 +56,8 @@ pub(super) fn matching<'a>(all: &'a [ListedTable], table: &CdcTable) -> Vec<&'a 
     own
 }
 
-/// Describes the tables whose rows a `SELECT` of one of `own` returns, and whose changes the job does not get.
-fn unread_descendants(all: &[ListedTable], own: &[&ListedTable]) -> Vec<String> {
+/// The tables whose rows a `SELECT` of one of `own` returns, and whose changes the job does not get. Each has a description.
+fn unread_descendants<'a>(all: &'a [ListedTable], own: &[&ListedTable]) -> Vec<(&'a ListedTable, String)> {
     let by_oid: BTreeMap<_, _> = all.iter().map(|listed| (listed.oid.as_str(), listed)).collect();
     let read: BTreeSet<_> = own.iter().map(|listed| listed.oid.as_str()).collect();
     let mut found = Vec::new();
@@ -75,7 +76,10 @@ fn unread_descendants(all: &[ListedTable], own: &[&ListedTable]) -> Vec<String> 
                 "f" => "it is a foreign table, so the log does not have its changes",
                 _ => "to read its rows too, make 'schema-name' and 'table-name' match it",
             };
-            found.push(format!("{} inherits from {}; {advice}", child.name, parent.name));
+            found.push((
+                child,
+                format!("{} inherits from {}; {advice}", child.name, parent.name),
+            ));
             break;
         }
     }
@@ -358,13 +362,9 @@ impl PostgresSource {
                     .departed
                     .retain(|oid| own.iter().any(|listed| listed.oid == *oid));
             }
-            for text in unread_descendants(&all, &own) {
-                self.warn_once(
-                    feed.subscription,
-                    "tables whose inherited rows the job does not follow",
-                    text,
-                );
-            }
+            let what = "tables whose inherited rows the job does not follow";
+            self.miss_tables(feed, what, unread_descendants(&all, &own))
+                .await?;
             let captured: BTreeSet<_> = feed
                 .position
                 .catalog
@@ -372,21 +372,67 @@ impl PostgresSource {
                 .iter()
                 .map(|(_, table)| table.oid.clone())
                 .collect();
+            let what = "matching tables that are not captured";
+            let mut refused = Vec::new();
             for listed in own.iter().filter(|listed| !captured.contains(&listed.oid)) {
                 // After a lost connection the next query fails too.
                 match self.publish_new(feed, listed).await {
                     Ok(()) => has_published = true,
-                    Err(error) => self.warn_once(
-                        feed.subscription,
-                        "matching tables that are not captured",
-                        format!("{}: {error}", listed.name),
-                    ),
+                    // The next review tries again, and a table that has departed was a loss of its own.
+                    Err(error)
+                        if error.is_transient() || feed.position.catalog.departed.contains(&listed.oid) =>
+                    {
+                        self.warn_once(feed.subscription, what, format!("{}: {error}", listed.name));
+                    }
+                    Err(error) => refused.push((*listed, format!("{}: {error}", listed.name))),
                 }
             }
+            self.miss_tables(feed, what, refused).await?;
             self.recheck(feed).await?;
         }
         self.reviewed_at = Some(Instant::now());
         Ok(has_published)
+    }
+
+    /// Blocks if tables have rows whose changes the job does not get, and warns of empty ones. Each has a description.
+    async fn miss_tables(
+        &mut self,
+        feed: &ServerFeed<'_>,
+        what: &'static str,
+        tables: Vec<(&ListedTable, String)>,
+    ) -> CdcResult<()> {
+        let mut occurrence = feed.table.name.clone();
+        let mut causes = Vec::new();
+        for (listed, text) in tables {
+            // The size needs no privilege.
+            let sql = format!(
+                "WITH RECURSIVE tree AS (SELECT {}::oid AS part UNION SELECT inhrelid FROM tree, pg_inherits, pg_class c \
+                   WHERE inhparent = part AND c.oid = inhrelid AND relispartition) \
+                 SELECT EXISTS (SELECT FROM tree WHERE pg_relation_size(part) > 0)",
+                literal(&listed.oid)
+            );
+            if listed.kind == "f" || self.control.query_row(&sql).await? == ["t"] {
+                occurrence += &format!(" {}", listed.name);
+                causes.push(text);
+            } else {
+                self.warn_once(feed.subscription, what, text);
+            }
+        }
+        if causes.is_empty() || self.reported.contains(&occurrence) {
+            return Ok(());
+        }
+        let message = format!(
+            "table '{}' is missing the rows of other tables: {}; correct that, or do without those rows, and accept the loss",
+            feed.table.name,
+            causes.join("; ")
+        );
+        let loss = Loss::new(what, &occurrence, message);
+        feed.subscription
+            .warnings
+            .block_unless_accepted(&loss)
+            .map_err(CdcError)?;
+        self.reported.insert(occurrence);
+        Ok(())
     }
 
     async fn publish_new(&mut self, feed: &ServerFeed<'_>, listed: &ListedTable) -> CdcResult<()> {
@@ -477,7 +523,10 @@ mod tests {
             parents: parent.split_whitespace().map(str::to_owned).collect(),
         });
         let found = unread_descendants(&all, &[&all[0], &all[3], &all[4]]);
-        let named: Vec<_> = found.iter().filter_map(|text| text.split(';').next()).collect();
+        let named: Vec<_> = found
+            .iter()
+            .filter_map(|(_, text)| text.split(';').next())
+            .collect();
         assert_eq!(
             named,
             [

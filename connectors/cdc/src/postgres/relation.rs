@@ -5,6 +5,7 @@
 use super::captured::CapturedTable;
 use super::catalog::{joined_with_rows, lose_partition};
 use crate::core::error::CdcResult;
+use crate::core::gap::LogGap;
 use crate::core::log::{LoggedTable, RowOperation};
 use crate::core::position::SuspectedEffect;
 use crate::core::shape::{SourceTableName, find_column};
@@ -58,6 +59,7 @@ impl DescribedRelation {
         let is_missing =
             |column: &&str| needs_all_columns && find_column(&self.table.columns, column).is_none();
         let joined = || joined_with_rows((self.leaf_oid != self.oid).then_some(&leaf.to_string()));
+        let mut gap = LogGap::UnknownKeys;
         let how = if name != logged_name {
             format!("was changed while it was renamed to {logged_name}")
         } else if self.is_unknown_to(feed) && self.captured(feed).is_none() {
@@ -75,6 +77,7 @@ impl DescribedRelation {
             && matches!(self.operation, Some(RowOperation::Update | RowOperation::Delete))
             && !feed.table.skipped_operations.contains(&b'c')
         {
+            gap = LogGap::KeptKeys;
             joined()
         } else if let Some(column) = feed.table.stored_columns().find(is_missing) {
             format!("was changed while its column '{column}' was renamed or not published")
@@ -90,6 +93,7 @@ impl DescribedRelation {
             }
             return Ok(());
         };
-        feed.diverge(name, &how)
+        let name = name.clone();
+        feed.diverge(&name, gap, &how)
     }
 }

@@ -128,7 +128,7 @@ pub fn hidden_changes(server: &mut Server) -> Result<()> {
         (&[UNLOGGED, UPDATE, LOGGED, UPDATE], Warns("UNLOGGED for a time")),
         (
             &["TRUNCATE @.a", "ANALYZE @.t", LOAD, ATTACH, INSERT, UPDATE],
-            Warns("emptied by TRUNCATE"),
+            Stops("as many rows as it has lost"),
         ),
         (
             &["TRUNCATE @.a", "ANALYZE @.t", POLICY],
@@ -136,7 +136,7 @@ pub fn hidden_changes(server: &mut Server) -> Result<()> {
         ),
         (
             &["ALTER TABLE @.t ALTER n TYPE bigint"],
-            Warns("its number of rows is right"),
+            Stops("'n' rewritten by ALTER TABLE"),
         ),
         (&[UPDATE, "DELETE FROM @.a", "VACUUM FULL ANALYZE @.t"], Continues),
         (&[ATTACH, INSERT, UPDATE], Continues),

@@ -1,22 +1,12 @@
 //! The history of MySQL and MariaDB: the schemas of other times, and binlogs that are reset, purged or incomplete.
 
 use super::capture::{Capture, table};
-use super::readers::{ID_AND_N, create, follow};
+use super::readers::{ID_AND_N, follow};
 use super::unlogged::{expect_refusal, while_stopped};
 use anyhow::{Context, Result};
 use arrow::datatypes::DataType::{Int32, Int64, Utf8};
 use test_kit::database::{Product, Server};
 use test_kit::wait::{self, SOON};
-
-fn expect_warning(capture: &mut Capture, part: &str) -> Result<()> {
-    capture.until(part, |capture| {
-        capture
-            .warnings
-            .list()
-            .iter()
-            .any(|warning| warning.what.contains(part))
-    })
-}
 
 /// The file and the offset of the binlog's end.
 fn binlog_end(server: &Server) -> Result<(String, String)> {
@@ -34,13 +24,16 @@ pub fn online_migrations(server: &mut Server) -> Result<()> {
     // The job does not see how the first shadow table is made.
     server.sql(
         "CREATE TABLE migrated (id int PRIMARY KEY, legacy int, n int); INSERT INTO migrated VALUES (1, 0, 1);
-         CREATE TABLE shadow (a int, id int PRIMARY KEY, legacy int, n int)",
+         CREATE TABLE _migrated_gho (a int, id int PRIMARY KEY, legacy int, n int)",
     )?;
     let mut capture = Capture::start(vec![table(server, "migrated", ID_AND_N, &[])])?;
     capture.expect_rows(0, &["1\t1"])?;
-    let swap = "INSERT INTO shadow (id, n) SELECT id, n FROM migrated; RENAME TABLE migrated TO retired, shadow TO migrated;
-        DROP TABLE retired; UPDATE migrated SET n = n + 1";
-    let copy = |clauses| format!("CREATE TABLE shadow LIKE migrated; ALTER TABLE shadow {clauses}; {swap}");
+    let swap =
+        "INSERT INTO _migrated_gho (id, n) SELECT id, n FROM migrated; RENAME TABLE migrated TO retired,
+        _migrated_gho TO migrated; DROP TABLE retired; UPDATE migrated SET n = n + 1";
+    let copy = |clauses| {
+        format!("CREATE TABLE _migrated_gho LIKE migrated; ALTER TABLE _migrated_gho {clauses}; {swap}")
+    };
     while_stopped(server, &mut capture, &[swap, &copy("ADD b int FIRST")])?;
     capture.expect_rows(0, &["1\t3"])?;
     let shift = "ALTER TABLE migrated DROP b, ADD d int; UPDATE migrated SET n = n + 1";
@@ -89,22 +82,6 @@ pub fn start_before_an_alter(server: &mut Server) -> Result<()> {
     server
         .sql(&format!("SET GLOBAL binlog_row_metadata = {usual}"))
         .map(drop)
-}
-
-pub fn changes_that_the_binlog_lacks(server: &mut Server) -> Result<()> {
-    create(server, "parents")?;
-    let mut capture = follow(server, "children")?;
-    server.sql("ALTER TABLE children ADD FOREIGN KEY (n) REFERENCES parents (id) ON DELETE CASCADE")?;
-    expect_warning(&mut capture, "cascading foreign keys")?;
-    server.sql("SET binlog_format = STATEMENT; INSERT INTO parents VALUES (3, 3)")?;
-    expect_warning(&mut capture, "through triggers")?;
-    capture.stop();
-    server.as_root(
-        "CREATE USER reader IDENTIFIED BY 'reader'; GRANT SELECT, REPLICATION SLAVE, REPLICATION CLIENT ON *.* TO reader",
-    )?;
-    let login = [("username", "reader"), ("password", "reader")];
-    let mut capture = Capture::start(vec![table(server, "children", ID_AND_N, &login)])?;
-    expect_warning(&mut capture, "cascading foreign keys")
 }
 
 pub fn hidden_hash_columns(server: &mut Server) -> Result<()> {

@@ -1,9 +1,10 @@
 //! Drives the readers of one job by hand, and applies their changes strictly: a retraction must find its row.
 
-use anyhow::{Result, bail, ensure};
+use anyhow::{Context, Result, bail, ensure};
 use arrow::datatypes::{DataType, Field, Schema};
 use holdfast_common::clock::{SharedClock, SystemClock};
 use holdfast_common::features::FEATURE_LEVEL;
+use holdfast_common::loss::LossId;
 use holdfast_common::{CheckpointId, JobId};
 use holdfast_dataflow::compatibility::SourceEdits;
 use holdfast_dataflow::connector::{
@@ -12,7 +13,7 @@ use holdfast_dataflow::connector::{
 use holdfast_dataflow::graph::TableSpec;
 use holdfast_dataflow::resnapshot::{ResnapshotEffect, SnapshotMarker};
 use holdfast_dataflow::warnings::Warnings;
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use test_kit::database::Server;
 use test_kit::wait::{self, SOON};
@@ -49,6 +50,7 @@ pub struct Capture {
     pub edits: SourceEdits,
     /// Those of all tables so far.
     pub markers: Vec<SnapshotMarker>,
+    pub accepted_losses: BTreeSet<LossId>,
 }
 
 impl Capture {
@@ -225,6 +227,16 @@ impl Capture {
 
     pub fn expect_copy(&mut self, server: &Server, table: usize, query: &str) -> Result<()> {
         self.expect_rows(table, &super::sorted_rows(server, query)?)
+    }
+
+    /// Waits for a loss with this cause, and accepts it for the next restore.
+    pub fn accept(&mut self, cause: &str) -> Result<()> {
+        let error = self.until("a loss", |_| false).unwrap_err().to_string();
+        let loss = LossId::named_in(&error).filter(|_| error.contains(cause));
+        let loss = loss.with_context(|| format!("expected the loss '{cause}': {error}"))?;
+        self.accepted_losses.insert(loss);
+        self.warnings = Arc::new(Warnings::accepting(self.accepted_losses.clone()));
+        Ok(())
     }
 
     pub fn expect_error(&mut self, cause: &str) -> Result<()> {

@@ -4,6 +4,7 @@ mod audits;
 mod binlog;
 mod binlog_history;
 mod capture;
+mod gaps;
 mod jobs;
 mod lag;
 mod postgres;

@@ -135,7 +135,21 @@ pub fn new_and_inherited_tables(server: &mut Server) -> Result<()> {
     })?;
     let written = "UPDATE month_3 SET n = 0; INSERT INTO month_2 VALUES (4, 4)";
     while_stopped(server, &mut capture, &["DROP TABLE month_4", written])?;
-    capture.expect_rows(0, &["1\t1", "2\t2", "3\t3", "4\t4"])
+    capture.expect_rows(0, &["1\t1", "2\t2", "3\t3", "4\t4"])?;
+    for (unread, cause) in [
+        ("archive", "archive inherits from"),
+        ("month_3", "month_3 has no primary key"),
+    ] {
+        while_stopped(
+            server,
+            &mut capture,
+            &[&format!("INSERT INTO {unread} VALUES (9, 9)")],
+        )?;
+        capture.accept(cause)?;
+        capture.restore()?;
+    }
+    server.sql("DELETE FROM month_1 WHERE id = 1")?;
+    capture.expect_rows(0, &["2\t2", "3\t3", "4\t4"])
 }
 
 /// The log never has what the transaction wrote before the table was published.

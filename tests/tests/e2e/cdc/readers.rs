@@ -2,8 +2,8 @@
 
 use super::capture::{Capture, table};
 use super::{
-    audits, binlog, binlog_history, create_random_tables, lag, start, start_writes, stop_writes, undone,
-    unlogged, visibility,
+    audits, binlog, binlog_history, create_random_tables, gaps, lag, start, start_writes, stop_writes,
+    undone, unlogged, visibility,
 };
 use anyhow::{Context, Result};
 use arrow::datatypes::DataType::{
@@ -350,6 +350,8 @@ fn mysql_without_gtids(server: &mut Server) -> Result<()> {
         ID_AND_N,
         &[("debezium.database.ssl.mode", "disabled")],
     )])?;
+    capture.accept("may miss a commit")?;
+    capture.restore()?;
     capture.until("a chunk", |capture| {
         capture.rows(0).len() > 200 && capture.checkpoint()
     })?;
@@ -388,7 +390,7 @@ fn run(product: Product, own: &[ReaderCase]) -> Result<()> {
         server.as_root("ALTER SYSTEM SET autovacuum = off")?;
         server.as_root("SELECT pg_reload_conf()")?;
     }
-    let common: [ReaderCase; 12] = [
+    let common: [ReaderCase; 13] = [
         snapshot_and_log_agree_on_all_types,
         altered_and_truncated_tables,
         patterns_metadata_and_startup_modes,
@@ -399,6 +401,7 @@ fn run(product: Product, own: &[ReaderCase]) -> Result<()> {
         super::resnapshots::state_follows_an_empty_table_that_is_created_again,
         super::resnapshots::a_copy_follows_a_renamed_column,
         super::resnapshots::a_resnapshot_leaves_an_unreadable_log,
+        gaps::a_copy_follows_rewritten_values,
         super::resnapshots::chunks_follow_a_descending_index,
         super::resnapshots::a_changed_collation_restarts_the_snapshot,
     ];
@@ -422,6 +425,7 @@ fn cdc_readers_of_postgres() -> Result<()> {
             unlogged::partitions,
             unlogged::publications,
             unlogged::rewrites_of_postgres,
+            gaps::a_copy_compares_its_keys,
             audits::hidden_changes,
             audits::without_a_count,
             audits::older_transaction_fills_a_new_partition,
@@ -455,7 +459,9 @@ fn cdc_readers_of_mariadb() -> Result<()> {
             binlog_history::online_migrations,
             super::resnapshots::state_follows_a_rename_to_its_table,
             binlog_history::start_before_an_alter,
-            binlog_history::changes_that_the_binlog_lacks,
+            gaps::cascades,
+            gaps::triggers_in_statement_format,
+            gaps::a_copy_follows_a_swap,
             binlog_history::hidden_hash_columns,
             binlog_history::reset_and_purged_binlog,
             binlog::rollbacks,
@@ -485,7 +491,9 @@ fn cdc_readers_of_mysql() -> Result<()> {
             binlog_history::online_migrations,
             super::resnapshots::state_follows_a_rename_to_its_table,
             binlog_history::start_before_an_alter,
-            binlog_history::changes_that_the_binlog_lacks,
+            gaps::cascades,
+            gaps::triggers_in_statement_format,
+            gaps::a_copy_follows_a_swap,
             binlog_history::tagged_gtids_and_long_compressed_transactions,
             binlog_history::reset_and_purged_binlog,
             binlog::transaction_too_large_to_hold,

@@ -11,7 +11,7 @@ use test_kit::database::Server;
 const SMALL_CHUNKS: &[(&str, &str)] = &[("scan.incremental.snapshot.chunk.size", "7")];
 
 /// The job goes by the first column.
-fn by_key(table: TableSpec, resnapshot: ResnapshotEffect) -> TableSpec {
+pub fn by_key(table: TableSpec, resnapshot: ResnapshotEffect) -> TableSpec {
     TableSpec {
         primary_key: vec![0],
         retracts_by_key: true,
@@ -21,14 +21,14 @@ fn by_key(table: TableSpec, resnapshot: ResnapshotEffect) -> TableSpec {
 }
 
 /// A capture whose checkpoint has the two rows of a new table.
-fn follow(server: &Server, name: &str, resnapshot: ResnapshotEffect) -> Result<Capture> {
+pub fn follow(server: &Server, name: &str, resnapshot: ResnapshotEffect) -> Result<Capture> {
     let mut capture = Capture::start(vec![by_key(create(server, name)?, resnapshot)])?;
     capture.expect_rows(0, &["1\t1", "2\t2"])?;
     capture.await_checkpoint()?;
     Ok(capture)
 }
 
-fn await_end(capture: &mut Capture) -> Result<()> {
+pub fn await_end(capture: &mut Capture) -> Result<()> {
     capture.until("the end of the resnapshot", |capture| {
         capture.markers.last() == Some(&SnapshotMarker::End)
     })
@@ -103,6 +103,9 @@ pub fn a_resnapshot_leaves_an_unreadable_log(server: &mut Server) -> Result<()> 
         "ALTER TABLE gap {} bigint; INSERT INTO gap VALUES (5000000000, 0); DELETE FROM gap WHERE id > 2; UPDATE gap SET n = 5",
         server.either("ALTER id TYPE", "MODIFY id")
     ))?;
+    capture.edits.resnapshots = true;
+    capture.restore()?;
+    capture.accept("must skip a part of the log")?;
     capture.edits.resnapshots = true;
     capture.restore()?;
     await_end(&mut capture)?;

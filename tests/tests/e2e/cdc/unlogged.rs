@@ -47,7 +47,7 @@ pub fn deferrable_keys(server: &mut Server) -> Result<()> {
 pub fn partitions(server: &mut Server) -> Result<()> {
     let loaded = "CREATE TABLE @_d (LIKE @); INSERT INTO @_d VALUES (4, 4)";
     let attach = "ALTER TABLE @ ATTACH PARTITION @_d FOR VALUES IN (4)";
-    let widen = "ALTER TABLE @ ALTER n TYPE bigint";
+    let widen = "ALTER TABLE @ ADD other float DEFAULT random()";
     let written = "CREATE TABLE @_d PARTITION OF @ FOR VALUES IN (4); INSERT INTO @ VALUES (4, 4)";
     let at_once = format!("BEGIN; {loaded}; {attach}; COMMIT");
     let cases: [(&[&str], Option<&str>); 19] = [
@@ -118,7 +118,7 @@ pub fn partitions(server: &mut Server) -> Result<()> {
         let mut capture = Capture::start(vec![table(server, &name, ID_AND_N, &[])])?;
         capture.expect_rows(0, &["1\t1", "2\t2"])?;
         let mut statements: Vec<_> = statements.iter().map(named).collect();
-        statements.push(named(&"INSERT INTO @ VALUES (3, 3)"));
+        statements.push(named(&"INSERT INTO @ (id, n) VALUES (3, 3)"));
         while_stopped(
             server,
             &mut capture,
@@ -190,7 +190,11 @@ pub fn wider_types_read_as_text(server: &mut Server) -> Result<()> {
         ))?;
         let mut capture = Capture::start(vec![table(server, &name, &[("id", Int32), ("v", Utf8)], &[])])?;
         capture.expect_copy(server, 0, &all)?;
+        capture.await_checkpoint()?;
         server.sql(&format!("{alter} {same_text}; {}", insert(2)))?;
+        if first == "int" {
+            accept_rewrite(server, &mut capture)?;
+        }
         capture.expect_copy(server, 0, &all)?;
         server.sql(&format!("{alter} {other_text}; {}", insert(3)))?;
         capture
@@ -202,7 +206,17 @@ pub fn wider_types_read_as_text(server: &mut Server) -> Result<()> {
     server.sql(&format!(
         "ALTER TABLE counted {alter} decimal(14, 2); DELETE FROM counted WHERE id = 1"
     ))?;
+    accept_rewrite(server, &mut capture)?;
     capture.expect_rows(0, &["2\t2"])
+}
+
+/// PostgreSQL does not show whether the rewrite of a column has kept its values.
+fn accept_rewrite(server: &Server, capture: &mut Capture) -> Result<()> {
+    if server.either(true, false) {
+        capture.accept("rewritten by ALTER TABLE")?;
+        capture.restore()?;
+    }
+    Ok(())
 }
 
 pub fn rewrites_of_postgres(server: &mut Server) -> Result<()> {
@@ -217,6 +231,9 @@ pub fn rewrites_of_postgres(server: &mut Server) -> Result<()> {
         &["ALTER TABLE scaled ALTER n SET NOT NULL, ADD token float DEFAULT random()"],
     ] {
         while_stopped(server, &mut capture, statements)?;
+        if statements[0].ends_with("bigint") {
+            accept_rewrite(server, &mut capture)?;
+        }
         server.sql("UPDATE scaled SET n = n + 1 WHERE id = 2")?;
         capture
             .expect_copy(server, 0, "SELECT id, n FROM scaled")

@@ -44,30 +44,26 @@ pub fn semi_synchronous_replica(server: &mut Server) -> Result<()> {
 
 /// For MySQL without GTIDs.
 pub fn hidden_commits(server: &mut Server) -> Result<()> {
-    let is_warned = |capture: &Capture| {
-        let warnings = capture.warnings.list();
-        warnings
-            .iter()
-            .any(|warning| warning.what.contains("may miss a commit"))
-    };
     server.arguments += " --performance-schema=ON --gtid-mode=OFF --enforce-gtid-consistency=OFF";
     server.kill_9()?;
     server.restart()?;
-    ensure!(
-        is_warned(&follow(server, "hidden")?),
-        "no warning for a user who may read only its database"
-    );
+    // This user may read only its database, but no other session runs a statement.
+    let tables = follow(server, "hidden")?.tables;
     server.as_root(
         "CREATE USER wide IDENTIFIED BY 'wide'; GRANT SELECT, REPLICATION SLAVE, REPLICATION CLIENT ON *.* TO wide",
     )?;
+    let mut sleeper = server.start_sql("DO SLEEP(600)")?;
+    let sleeping = "SELECT ID FROM information_schema.PROCESSLIST WHERE STATE = 'User sleep'";
+    let session = wait::until("a session", SOON, || {
+        Ok(server.sql(sleeping)?.parse::<u64>().ok())
+    })?;
     let login = [("username", "wide"), ("password", "wide")];
-    let mut capture = Capture::start(vec![table(server, "hidden", ID_AND_N, &login)])?;
-    capture.expect_rows(0, &["1\t1", "2\t2"])?;
-    ensure!(
-        !is_warned(&capture),
-        "a warning although the server shows its commits"
-    );
-    Ok(())
+    let outcome = Capture::start(vec![table(server, "hidden", ID_AND_N, &login)])
+        .and_then(|mut capture| capture.expect_rows(0, &["1\t1", "2\t2"]))
+        .and_then(|()| Capture::start(tables)?.accept("may miss a commit"));
+    server.sql(&format!("KILL QUERY {session}"))?;
+    sleeper.wait()?;
+    outcome
 }
 
 pub fn synchronous_standby(server: &mut Server) -> Result<()> {

@@ -225,7 +225,7 @@ impl<'w> CdcDatabase for Database<'w> {
         Ok(())
     }
 
-    /// Raises false alarms, which the audit must dismiss.
+    /// Raises false alarms, which the audit or a resnapshot must dismiss.
     async fn check_tables(&mut self, feeds: &mut [&mut TableFeed<'_, Offset>]) -> CdcResult<Option<View>> {
         let mut world = self.port.call().await?;
         if !world.scenario.has_exact_views {
@@ -239,7 +239,10 @@ impl<'w> CdcDatabase for Database<'w> {
                     .entry(number_of(&name) as u32)
                     .or_default();
                 if world.dice.one_in(4) {
-                    feed.suspect(&name, SuspectedEffect::Added, "was suspected".to_owned());
+                    match world.now_ms % 8 {
+                        0 => feed.suspect(&name, SuspectedEffect::Any, "was suspected".to_owned()),
+                        _ => feed.suspect(&name, SuspectedEffect::Added, "was suspected".to_owned()),
+                    }
                 }
             }
         }

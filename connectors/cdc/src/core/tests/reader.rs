@@ -8,9 +8,9 @@ use crate::core::table::CdcTable;
 use arrow::array::{Array, AsArray};
 use arrow::datatypes::{DataType, Int64Type};
 use holdfast_base::testing::test_table;
+use holdfast_common::loss::LossId;
 use holdfast_dataflow::connector::RowKind;
 use holdfast_dataflow::resnapshot::{ResnapshotEffect, SnapshotMarker, WrittenRows};
-use holdfast_dataflow::warnings::Warnings;
 use holdfast_sql_client::SqlDialect;
 use serde::{Deserialize, Serialize};
 use std::collections::{BTreeSet, VecDeque};
@@ -88,7 +88,7 @@ pub(super) struct Reader {
     pub table: Arc<CdcTable>,
     /// The model's tables that it matches.
     pub tables: Vec<i64>,
-    pub warnings: Arc<Warnings>,
+    pub accepted_losses: BTreeSet<LossId>,
     pub queue: VecDeque<CdcDelivery<Offset>>,
     pub checkpoints: CheckpointTrail,
     pub state: ReaderState,
@@ -134,7 +134,7 @@ impl Reader {
         Self {
             tables: (0..TABLES).filter(|own| table.matches(&name_of(*own))).collect(),
             table: Arc::new(table),
-            warnings: Arc::default(),
+            accepted_losses: BTreeSet::new(),
             queue: VecDeque::new(),
             checkpoints: CheckpointTrail::default(),
             state: ReaderState::default(),
@@ -148,10 +148,9 @@ impl Reader {
         self.table.resnapshot == ResnapshotEffect::Overwrites
     }
 
-    /// Whether the job has told its user that deleted rows stay in the sink.
-    fn may_keep_rows(&self) -> bool {
-        let tells = |what: &str| what.contains("stay in the sink") || what.contains("without retracting");
-        self.is_plain_copy() && self.warnings.list().iter().any(|warning| tells(&warning.what))
+    /// Whether its user has accepted that deleted rows stay in the sink.
+    pub(super) fn may_keep_rows(&self) -> bool {
+        !self.accepted_losses.is_empty()
     }
 
     /// Takes the next delivery, if there is one. Returns its marker.

@@ -7,9 +7,12 @@ use super::reader::{Offset, Reader, ReaderState, Verdict};
 use crate::core::error::CdcError;
 use crate::core::position::CdcPosition;
 use crate::core::subscription::{CdcSubscription, CheckpointTrail};
+use holdfast_common::loss::LossId;
 use holdfast_dataflow::resnapshot::ResnapshotEffect::{Differences, Duplicates, Overwrites};
 use holdfast_dataflow::resnapshot::SnapshotMarker;
+use holdfast_dataflow::warnings::Warnings;
 use std::collections::BTreeSet;
+use std::sync::Arc;
 
 /// A run that takes this many steps after the last write and fault is stuck.
 const QUIET_STEPS_MAX: usize = 20_000;
@@ -230,10 +233,20 @@ impl World {
         let is_named =
             |reader: &Reader| reader.is_plain_copy() && text.contains(&format!("'{}'", reader.table.name));
         let stopped = self.readers.iter().position(is_named);
+        let loss = LossId::named_in(&text);
+        if let Some((index, loss)) = stopped.zip(loss) {
+            let reader = &mut self.readers[index];
+            let has_cause =
+                text.contains("emptied by TRUNCATE") || text.contains("must skip a part of the log");
+            if !(has_cause || reader.may_keep_rows()) || !reader.accepted_losses.insert(loss) {
+                return Err(text);
+            }
+            self.reached.insert("a loss that blocks a plain copy");
+            return Ok(());
+        }
         let index = stopped
             .filter(|index| text.contains("emptied by TRUNCATE") && *index < self.completed_checkpoint.len());
         self.request_resnapshot(index.ok_or(text)?);
-        self.reached.insert("a TRUNCATE that stops a plain copy");
         Ok(())
     }
 
@@ -268,8 +281,8 @@ impl World {
                 None if !restored.is_empty() => Some("an added table"),
                 _ => None,
             });
-            let (table, warnings) = (reader.table.clone(), reader.warnings.clone());
-            subscriptions.push(CdcSubscription::new(table, position, warnings));
+            let warnings = Arc::new(Warnings::accepting(reader.accepted_losses.clone()));
+            subscriptions.push(CdcSubscription::new(reader.table.clone(), position, warnings));
         }
         subscriptions
     }

@@ -2,7 +2,7 @@
 
 use super::super::layout::{BinlogLayout, ColumnAlteration};
 use super::super::statement::{BinlogStatement, CreatedColumns, IGNORED_ROWS};
-use super::{BinlogDecoder, BinlogTransactionState, malformed, unsupported};
+use super::{BinlogDecoder, BinlogTransactionState, CatalogQuestion, malformed, unsupported};
 use crate::core::error::CdcResult;
 use crate::core::log::{ChangeLogEvent, UnloggedEffect};
 use crate::core::shape::SourceTableName;
@@ -10,9 +10,12 @@ use crate::core::table::CdcTable;
 use crate::declared::reformatted_column;
 use std::sync::Arc;
 
-/// The manual's privileges show neither triggers nor the bodies of functions, so any such statement is suspect.
-const STATEMENT_FORMAT: &str = "statements of sessions whose binlog_format is not ROW; the job misses what they change in its \
-    tables through triggers, views or stored functions";
+/// Whether a table has the name that `gh-ost`, `pt-online-schema-change`, Spirit or LHM gives its altered copy of `original`.
+fn is_migrated_copy(copy: &SourceTableName, original: &SourceTableName) -> bool {
+    let is_marked =
+        copy.table.starts_with('_') && (copy.table.ends_with("_gho") || copy.table.ends_with("_new"));
+    (is_marked || copy.table.starts_with("lhmn_")) && copy.table.contains(&original.table)
+}
 
 impl BinlogDecoder {
     /// Whether the answer to [`ChangeLogEvent::NeedsColumns`] must be the layout at the cursor. Otherwise the current one is
@@ -68,16 +71,16 @@ impl BinlogDecoder {
     /// `layout` may have the name of another table, and is `None` if it is not known.
     fn set_layout(&mut self, name: SourceTableName, layout: Option<BinlogLayout>) {
         self.take_layout(&name);
-        let is_captured = self.is_captured(&name);
+        let is_needed = self.needs_layout(&name);
         if let Some(mut layout) = layout {
             layout.header.name.clone_from(&name);
             let layouts = Arc::make_mut(&mut self.layouts);
-            match is_captured {
+            match is_needed {
                 true => layouts.insert_captured(layout),
                 false => layouts.insert_shadow(layout),
             }
         }
-        if is_captured {
+        if is_needed {
             self.mapped.clear();
             self.events.push_back(ChangeLogEvent::NeedsColumns(name));
         }
@@ -97,10 +100,12 @@ impl BinlogDecoder {
             self.is_captured(&table) || self.tables.iter().any(could_read)
         };
         let layout = layout.filter(is_wanted);
+        self.ask_for_foreign_keys(&table);
         self.set_layout(table, layout);
     }
 
     fn drop_table(&mut self, name: &SourceTableName) {
+        Arc::make_mut(&mut self.cascading_keys).drop_table(name);
         if self.take_layout(name).is_some() && self.is_captured(name) {
             self.report_unlogged(name, UnloggedEffect::RemovedRows, "was dropped");
         }
@@ -119,11 +124,15 @@ impl BinlogDecoder {
             }
             if self.is_captured(new) {
                 if pairs[..index].iter().any(|(earlier, _)| earlier == new) {
-                    self.report(ChangeLogEvent::Replaced(new.clone()));
+                    let is_migration = is_migrated_copy(old, new);
+                    let how = format!("was replaced with {old} by RENAME");
+                    self.report_unlogged(new, UnloggedEffect::Replaced { is_migration }, &how);
                 } else {
                     self.report_unlogged(new, UnloggedEffect::AddedRows, "got its name by RENAME");
                 }
             }
+            Arc::make_mut(&mut self.cascading_keys).rename_table(old, new);
+            self.ask_for_foreign_keys(new);
             self.set_layout(new.clone(), layout);
         }
     }
@@ -170,9 +179,7 @@ impl BinlogDecoder {
             self.report(unsupported(&table, "by a session whose binlog_format is not ROW"));
         } else if table.schema != "mysql" {
             // Hosted servers write their heartbeats into that schema as statements.
-            self.warnings
-                .entry(STATEMENT_FORMAT)
-                .or_insert_with(|| format!("a statement about {table}"));
+            self.ask(CatalogQuestion::SideEffects(table.clone()));
         }
         if self.state == BinlogTransactionState::OpenXa {
             self.xa.tables.insert(table);
@@ -195,6 +202,7 @@ impl BinlogDecoder {
                 alterations,
                 has_ignore,
             } => {
+                self.ask_for_foreign_keys(&table);
                 if let Some(mut layout) = self.take_layout(&table) {
                     if self.is_captured(&table) {
                         self.report_alterations(&layout, &alterations, has_ignore, is_strict);
@@ -205,6 +213,9 @@ impl BinlogDecoder {
             }
             BinlogStatement::Rename(pairs) => self.rename_tables(&pairs),
             BinlogStatement::Drop(table) => self.drop_table(&table),
+            BinlogStatement::DropConstraint(table, name) => {
+                Arc::make_mut(&mut self.cascading_keys).drop_key(&table, &name);
+            }
             BinlogStatement::DropDatabase(database) => {
                 let layouts = self.layouts.clone();
                 for table in layouts.tables().filter(|name| name.schema == database) {
@@ -217,12 +228,11 @@ impl BinlogDecoder {
             BinlogStatement::Truncate(table) => {
                 self.report_unlogged(&table, UnloggedEffect::Truncated, "was emptied by TRUNCATE")
             }
-            BinlogStatement::Fill(table, how) => self.report_unlogged(&table, UnloggedEffect::AddedRows, how),
-            BinlogStatement::Write(table) => self.write_table(table),
-            BinlogStatement::Call => {
-                self.warnings
-                    .insert(STATEMENT_FORMAT, "a call of a stored function".to_owned());
+            BinlogStatement::Fill(table, how) => {
+                self.report_unlogged(&table, UnloggedEffect::ExchangedRows, how)
             }
+            BinlogStatement::Write(table) => self.write_table(table),
+            BinlogStatement::Call => self.report_side_effects("a stored function"),
             BinlogStatement::Savepoint(name) => self.held.set_savepoint(&name),
             // The server also ignores accents when it compares the names.
             BinlogStatement::RollbackTo(name) => {
@@ -231,7 +241,7 @@ impl BinlogDecoder {
                     let how =
                         format!("may have been changed before a rollback to the unknown savepoint '{name}'");
                     for table in self.captured_tables() {
-                        self.report_unlogged(&table, UnloggedEffect::AddedRows, &how);
+                        self.report_unlogged(&table, UnloggedEffect::ExchangedRows, &how);
                     }
                 }
             }

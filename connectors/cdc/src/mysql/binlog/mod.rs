@@ -1,17 +1,21 @@
 //! Follows the events of a binlog: its transactions, its position, and the statements that alter tables. Pure.
 
 mod ddl;
+mod indirect;
 #[cfg(test)]
 mod tests;
 mod xa;
 
+pub(super) use indirect::CatalogQuestion;
+
+use super::cascades::CascadingKeys;
 use super::gtid::Gtid;
 use super::layout::{BinlogLayout, BinlogLayouts};
 use super::look_ahead::LaterStatement;
 use super::payload::TransactionPayload;
 use super::query_event::{self, QueryEvent};
 use super::rows_event::{BinlogServer, BinlogTable, RowsEventCursor, TableMapEvent};
-use super::statement;
+use super::statement::{self, BinlogStatement};
 use super::transaction::{HeldEvent, HeldTransaction};
 use super::visibility::BinlogTransaction;
 use crate::bytes::LogBytes;
@@ -52,6 +56,7 @@ mod code {
     pub(super) const TRANSACTION_PAYLOAD: u8 = 40;
     pub(super) const TAGGED_GTID: u8 = 42;
     pub(super) const MARIADB_GTID: u8 = 162;
+    /// Insertions, updates and deletions, in two versions.
     pub(super) const COMPRESSED_ROWS_FIRST: u8 = 166;
     pub(super) const COMPRESSED_ROWS_LAST: u8 = 171;
 }
@@ -86,6 +91,15 @@ enum MappedTable {
     Unreadable(SourceTableName, CdcError),
 }
 
+impl MappedTable {
+    fn name(&self) -> &SourceTableName {
+        match self {
+            Self::Read(table) => &table.logged.name,
+            Self::Ignored(name) | Self::Unreadable(name, _) => name,
+        }
+    }
+}
+
 pub(super) struct BinlogDecoder {
     server: BinlogServer,
     tables: Vec<Arc<CdcTable>>,
@@ -111,6 +125,9 @@ pub(super) struct BinlogDecoder {
     /// Whether a transaction has ended whose boundary is not returned yet.
     has_committed: bool,
     layouts: Arc<BinlogLayouts>,
+    pub cascading_keys: Arc<CascadingKeys>,
+    /// For [`ChangeLogEvent::NeedsCatalog`].
+    pub questions: Vec<CatalogQuestion>,
     /// The layouts of the tables that a `RENAME` has just replaced.
     replaced: BTreeMap<SourceTableName, BinlogLayout>,
     /// By table id, each with the event that it was made from.
@@ -162,6 +179,16 @@ fn mariadb_state(mut body: LogBytes<'_>) -> Option<BinlogTransactionState> {
     )
 }
 
+/// What follows the flags and the extra data of a rows event. `body` begins with the flags.
+fn rows_of(kind: u8, mut body: LogBytes<'_>) -> Option<LogBytes<'_>> {
+    body.take(2)?;
+    if kind >= code::WRITE_ROWS {
+        let extra_bytes = usize::try_from(body.little(2)?).ok()?;
+        body.take(extra_bytes.checked_sub(2)?)?;
+    }
+    Some(body)
+}
+
 fn unsupported(name: &SourceTableName, how: &str) -> ChangeLogEvent {
     let text = format!("{name} was changed {how}, which is not supported; {START_AGAIN}");
     ChangeLogEvent::Unreadable(name.clone(), CdcError::permanent(text))
@@ -190,6 +217,8 @@ impl BinlogDecoder {
             mark: None,
             has_committed: false,
             layouts: position.layouts.clone(),
+            cascading_keys: position.cascading_keys.clone(),
+            questions: Vec::new(),
             replaced: BTreeMap::new(),
             position,
             mapped: BTreeMap::new(),
@@ -325,6 +354,7 @@ impl BinlogDecoder {
             position.file_created_s = self.file_created_s;
         }
         position.layouts = self.layouts.clone();
+        position.cascading_keys = self.cascading_keys.clone();
         self.reached = self.cursor();
     }
 
@@ -448,11 +478,16 @@ impl BinlogDecoder {
             }
             code::WRITE_ROWS_V1 | code::WRITE_ROWS => self.rows(kind, RowOperation::Insert, body)?,
             code::DELETE_ROWS_V1 | code::DELETE_ROWS => self.rows(kind, RowOperation::Delete, body)?,
-            code::UPDATE_ROWS_V1
-            | code::UPDATE_ROWS
-            | code::PARTIAL_UPDATE_ROWS
-            | code::COMPRESSED_ROWS_FIRST..=code::COMPRESSED_ROWS_LAST => {
+            code::UPDATE_ROWS_V1 | code::UPDATE_ROWS | code::PARTIAL_UPDATE_ROWS => {
                 self.rows(kind, RowOperation::Update, body)?
+            }
+            code::COMPRESSED_ROWS_FIRST..=code::COMPRESSED_ROWS_LAST => {
+                let operations = [RowOperation::Insert, RowOperation::Update, RowOperation::Delete];
+                self.rows(
+                    kind,
+                    operations[usize::from(kind - code::COMPRESSED_ROWS_FIRST) % 3],
+                    body,
+                )?
             }
             code::TRANSACTION_PAYLOAD => self.payload.begin(body)?,
             _ => {}
@@ -497,10 +532,15 @@ impl BinlogDecoder {
         self.tables.iter().any(|table| table.matches(name))
     }
 
+    /// Whether the job needs a table's columns: for its rows, or to see which of its updates cascade.
+    fn needs_layout(&self, name: &SourceTableName) -> bool {
+        self.is_captured(name) || self.cascading_keys.updated_columns(name).next().is_some()
+    }
+
     fn map_table(&mut self, id: u64, body: &[u8], may_ask: bool) -> Option<()> {
         let map = TableMapEvent::parse(body)?;
         let name = map.name.clone();
-        let mapped = if self.is_captured(&name) {
+        let mapped = if self.needs_layout(&name) {
             let layout = self.layouts.get(&name);
             let columns = layout.and_then(|layout| map.columns(layout, &self.server));
             if may_ask && columns.is_none() {
@@ -520,29 +560,30 @@ impl BinlogDecoder {
     }
 
     fn rows(&mut self, kind: u8, operation: RowOperation, mut body: LogBytes<'_>) -> Option<()> {
-        let Some((_, mapped)) = self.mapped.get(&body.little(6)?) else {
+        let id = body.little(6)?;
+        if let Some((_, mapped)) = self.mapped.get(&id) {
+            let changes = self.parent_changes(mapped, kind, operation, body);
+            if !changes.is_empty() {
+                self.cascade(&mapped.name().clone(), changes);
+            }
+        }
+        let Some((_, mapped)) = self.mapped.get(&id) else {
             return Some(());
         };
-        let name = match mapped {
-            MappedTable::Read(table) => &table.logged.name,
-            MappedTable::Ignored(name) | MappedTable::Unreadable(name, _) => name,
-        };
+        let name = mapped.name();
         if self.state == BinlogTransactionState::OpenXa {
             self.xa.tables.insert(name.clone());
         }
         let refusal = match (mapped, kind) {
             (MappedTable::Ignored(_), _) => return Some(()),
+            (MappedTable::Read(table), _) if table.logged.readers.is_empty() => return Some(()),
             (MappedTable::Unreadable(_, error), _) => ChangeLogEvent::Unreadable(name.clone(), error.clone()),
             (_, code::PARTIAL_UPDATE_ROWS) => {
                 unsupported(name, "with binlog_row_value_options = PARTIAL_JSON")
             }
             (_, code::COMPRESSED_ROWS_FIRST..) => unsupported(name, "with log_bin_compress = ON"),
             (MappedTable::Read(table), _) => {
-                body.take(2)?;
-                if kind >= code::WRITE_ROWS {
-                    let extra_bytes = usize::try_from(body.little(2)?).ok()?;
-                    body.take(extra_bytes.checked_sub(2)?)?;
-                }
+                let body = rows_of(kind, body)?;
                 let rows = HeldEvent::Rows {
                     table: table.clone(),
                     operation,
@@ -595,6 +636,9 @@ impl BinlogDecoder {
                     BinlogPurpose::Prepared { .. } if self.state != BinlogTransactionState::OpenXa => {}
                     _ => {
                         for statement in statements {
+                            if let BinlogStatement::Write(table) = &statement {
+                                self.cascade_statement(table, &event.text());
+                            }
                             self.apply(statement, event.is_strict());
                         }
                     }

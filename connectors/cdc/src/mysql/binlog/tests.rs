@@ -3,8 +3,8 @@
 
 use super::super::layout::BinlogLayout;
 use super::super::query_event::QUERY;
-use super::{BinlogDecoder, BinlogServer, HEADER_BYTES, code};
-use crate::core::log::ChangeLogEvent;
+use super::{BinlogDecoder, BinlogServer, CatalogQuestion, HEADER_BYTES, code};
+use crate::core::log::{ChangeLogEvent, UnloggedEffect};
 use crate::core::table::CdcTable;
 use crate::position::BinlogPosition;
 use arrow::datatypes::DataType;
@@ -111,11 +111,19 @@ impl TestBinlog {
                             .explain(BinlogLayout::new(name, String::new(), Vec::new()))
                             .unwrap();
                     }
+                    ChangeLogEvent::NeedsCatalog => {
+                        for question in std::mem::take(&mut decoder.questions) {
+                            if let CatalogQuestion::SideEffects(name) = question {
+                                decoder.explain_side_effects(&name, name.table == "triggering");
+                            }
+                        }
+                    }
                     ChangeLogEvent::NeedsRewind => {
                         self.decode(&mut decoder.take_prepared_decoder().unwrap(), seen)
                     }
                     ChangeLogEvent::Boundary if decoder.has_read_prepared() => return,
                     ChangeLogEvent::Unlogged(_, _, how) if how.contains("'v'") => seen.push(how),
+                    ChangeLogEvent::Unlogged(_, UnloggedEffect::SideEffects, how) => seen.push(how),
                     ChangeLogEvent::Unreadable(_, error) => seen.push(error.to_string()),
                     _ => {}
                 }
@@ -319,10 +327,14 @@ fn a_statement_in_place_of_rows_is_never_skipped_in_silence() {
             "binlog_format is not ROW, which is not supported",
         ),
         ("INSERT INTO sales VALUES (1)", "through triggers"),
-        ("SELECT `shop`.`sell`(1)", "stored functions"),
+        (
+            "INSERT INTO triggering VALUES (1)",
+            "the trigger or view of shop.triggering",
+        ),
+        ("SELECT `shop`.`sell`(1)", "through a stored function"),
     ] {
         let mut binlog = TestBinlog::default();
-        binlog.sql("REPLACE INTO mysql.heartbeat VALUES (1)");
+        binlog.sql("CREATE TABLE t (v int); REPLACE INTO mysql.heartbeat VALUES (1)");
         assert_eq!(binlog.read(), [""; 0]);
         binlog.sql(sql);
         assert_one(&binlog.read(), expected);

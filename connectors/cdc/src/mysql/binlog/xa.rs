@@ -117,17 +117,12 @@ impl BinlogDecoder {
             let how = format!(
                 "may have been changed by the XA transaction {id}, which was prepared before the job began"
             );
-            // Only a snapshot can have its rows.
-            if self.tables.iter().any(|table| !table.startup.has_snapshot()) {
-                let what = "XA transactions that were prepared before the start position, whose changes the job misses";
-                self.warnings.insert(what, id.to_owned());
-            }
             for table in self.captured_tables() {
-                self.report_unlogged(&table, UnloggedEffect::CommittedEarlierRows, &how);
+                self.report_unlogged(&table, UnloggedEffect::ExchangedRows, &how);
             }
             return;
         };
-        tables.retain(|table| self.is_captured(table));
+        tables.retain(|table| self.is_captured(table) || self.cascading_keys.has_parent(table));
         let Some(after) = self
             .position
             .prepared_after
@@ -138,13 +133,14 @@ impl BinlogDecoder {
                 "was changed by the XA transaction {id}, which was prepared while an older release ran the job"
             );
             for table in tables {
-                self.report_unlogged(&table, UnloggedEffect::AddedRows, &how);
+                self.report_unlogged(&table, UnloggedEffect::ExchangedRows, &how);
             }
             return;
         };
         // A prepared transaction locks its tables, so they still have the columns of its rows.
         let from = BinlogPosition {
             layouts: self.layouts.clone(),
+            cascading_keys: self.cascading_keys.clone(),
             ..after.clone()
         };
         let mut decoder = Self::new(self.server.clone(), self.tables.clone(), from);
