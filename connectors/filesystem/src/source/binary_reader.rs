@@ -6,6 +6,7 @@
 
 use super::background::DetachableReader;
 use super::bad_input::{SKIP_FILE, reject};
+use super::binary_file::{OpenOutcome, open, report_missing_fields};
 use super::file::{FileStat, SourcePath};
 use super::losses::{FileChange, FileLosses, RenamedFiles, block_at_emptied_file};
 use super::monitor::GONE_FILES_MAX;
@@ -16,16 +17,13 @@ use super::scan_schedule::ScanSchedule;
 use super::segments::{Segmentation, file_of, id_of, owner, segment_of, stem_of};
 use super::table::{FileListing, FileTable, ListedFile};
 use crate::io_error;
-use arrow::datatypes::Fields;
 use arrow::record_batch::RecordBatch;
 use holdfast_dataflow::connector::{
     ConnectorError, SnapshotChanges, SourceBatch, SourceContext, SourcePoll, SourceReader, SplitDemand,
     SplitState,
 };
 use holdfast_dataflow::rejection::RowOrigins;
-use holdfast_formats::{
-    BinaryCodec, ConformingReader, FileError, OpenedFile, RowChunk, Selection, identify, missing_fields,
-};
+use holdfast_formats::{BinaryCodec, ConformingReader, FileError, RowChunk, identify};
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::path::Path;
@@ -395,88 +393,6 @@ impl BinaryReader {
 
 fn row_origin(path: &Path, row: u64) -> String {
     format!("{}, row {row}", path.display())
-}
-
-/// What opening a file finds.
-enum OpenOutcome {
-    Open(OpenedFile),
-    /// It has no bytes. It may have had some when it was listed.
-    Empty {
-        had_content: bool,
-    },
-    /// A monitored file is no longer the one that the last scan has found.
-    Other,
-}
-
-/// Opens a file at a position.
-fn open(
-    table: &FileTable,
-    format: &dyn BinaryCodec,
-    path: &SourcePath,
-    position: &mut FilePosition,
-    context: &SourceContext,
-) -> Result<OpenOutcome, FileError> {
-    let is_watched = table.monitor.is_some();
-    let (file, stat) = match path.open() {
-        Err(_) if is_watched && path.is_gone() => return Ok(OpenOutcome::Other),
-        file => file?,
-    };
-    let is_begun = position.offset > 0;
-    if position.size == 0 && is_watched || stat.size == 0 && !is_watched {
-        let had_content = position.size > 0;
-        return Ok(OpenOutcome::Empty { had_content });
-    }
-    // A file that was not begun may be fixed while the job restarts.
-    if !is_watched && !is_begun && position.segment.is_none() {
-        position.size = stat.size;
-    }
-    let fingerprint = identify(format, &file, position.size.min(stat.size))?;
-    let is_other = fingerprint != position.identity.map(|identity| identity.first_line);
-    if is_watched && is_other {
-        return Ok(OpenOutcome::Other);
-    }
-    if (is_begun && is_other) || stat.size < position.size {
-        let rows = position.offset;
-        return Err(FileError::Modified(format!(
-            "it was changed after {rows} rows had been read, and files of a source must not change: restore it, \
-             or else {SKIP_FILE}"
-        )));
-    }
-    let first_line = fingerprint.ok_or_else(|| {
-        let reason =
-            "it is incomplete: truncated, corrupt, or still being written; copy it again once it is complete";
-        FileError::Incomplete(reason.to_owned())
-    })?;
-    position.identity = Some(FileIdentity {
-        first_line,
-        object: stat.object,
-    });
-    position.mtime_ns = stat.mtime_ns;
-    let (warnings, name) = (Arc::clone(&context.warnings), path.display().to_string());
-    let selection = Selection {
-        bytes: position.segment.map_or(0..position.size, |segment| {
-            segment.begin..segment.segmentation.begin_of(segment.number + 1)
-        }),
-        skip: position.offset,
-        columns: Some(&table.origins.content),
-        report: Arc::new(move |warning| {
-            warnings.report(warning.what, warning.count, || {
-                format!("{name}: {}", warning.example)
-            });
-        }),
-    };
-    format.read(file, &selection).map(OpenOutcome::Open)
-}
-
-fn report_missing_fields(table: &FileTable, context: &SourceContext, path: &Path, found: &Fields) {
-    for missing in missing_fields(found, table.origins.content.fields()) {
-        let example = || {
-            let (path, name) = (path.display(), &missing.path);
-            format!("{path} has no column '{name}'; it has {:?}", missing.present)
-        };
-        let what = "columns that a file lacks and that are NULL in its rows";
-        context.warnings.report(what, 1, example);
-    }
 }
 
 /// Of a monitored directory.

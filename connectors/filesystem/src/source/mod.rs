@@ -10,6 +10,7 @@
 mod assignment;
 mod background;
 mod bad_input;
+mod binary_file;
 mod binary_reader;
 mod changelog_order;
 mod columns;
