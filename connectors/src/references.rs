@@ -471,6 +471,10 @@ impl Sink for Deferred<Arc<dyn Sink>> {
             .map(drop)
     }
 
+    fn hides_committed_rows(&self) -> bool {
+        self.planned.hides_committed_rows()
+    }
+
     fn conclude(&self, scope: &CommitScope) -> ConnectorResult<()> {
         // A recovery is tried for ever. Where there is nothing to undo, a missing value fails the deployment instead.
         if !self.properties().commits {
@@ -592,6 +596,10 @@ impl SinkWriter for Redacting<Box<dyn SinkWriter>> {
 
     fn flush_soon(&mut self) {
         self.inner.flush_soon();
+    }
+
+    fn memory_bytes(&self) -> usize {
+        self.inner.memory_bytes()
     }
 
     fn is_writing(&self) -> bool {

@@ -580,6 +580,11 @@ pub trait Sink: Send + Sync {
         self.commit(scope.checkpoint.unwrap_or_default(), committables)
     }
 
+    /// Whether committed rows may stay hidden until a later commit or [`Self::conclude`]. It does no IO.
+    fn hides_committed_rows(&self) -> bool {
+        false
+    }
+
     /// Called after all sinks have committed the checkpoint, if the scope recovers or is the job's last. It makes all committed
     /// rows visible. A recovery also removes what abandoned attempts of the job left behind, and makes invisible again what later
     /// checkpoints had committed. A sink without commits has nothing to do. Idempotent, and may block.
@@ -723,6 +728,11 @@ pub trait SinkWriter: Send {
     /// Whether it has rows that its server has not acknowledged. It calls [`SinkContext::wake`] when that ends.
     fn is_writing(&self) -> bool {
         false
+    }
+
+    /// The memory of its buffers and open files, which the worker attributes to its job. Called as often as [`Self::poll`].
+    fn memory_bytes(&self) -> usize {
+        0
     }
 
     /// The job's sources have caught up ([`SourceReader::has_caught_up`]), so the table is not ahead of the rows that follow.

@@ -38,7 +38,7 @@ impl GuardState {
     }
 }
 
-/// An account for each subtask of a stateful operator here, and one for the job's runners.
+/// An account for each subtask of a stateful operator or a sink here, and one for the job's runners.
 pub(super) fn accounts(d: &Deployment) -> AttemptMemory {
     let has_spill_store = d
         .settings
@@ -63,9 +63,22 @@ pub(super) fn accounts(d: &Deployment) -> AttemptMemory {
                     subtask,
                     label: operator_label(&node.name, &node.lines),
                     restored_bytes: stored_bytes / STORED_FACTOR_MAX,
-                    memory: Arc::default(),
+                    ..OperatorAccount::default()
                 });
             }
+        }
+        for node in vertex
+            .chain
+            .iter()
+            .filter(|node| matches!(node.spec, OperatorSpec::Sink(_)))
+        {
+            operators.extend(vertex.subtasks_in(&d.my_slots).map(|subtask| OperatorAccount {
+                uid: node.uid.clone(),
+                subtask,
+                label: operator_label(&node.name, &node.lines),
+                is_sink: true,
+                ..OperatorAccount::default()
+            }));
         }
     }
     if let Some(bytes) = d

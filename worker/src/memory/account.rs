@@ -101,7 +101,7 @@ impl OperatorMemory {
     }
 }
 
-/// One subtask of a stateful operator.
+/// One subtask of a stateful operator or of a sink.
 #[derive(Debug, Default)]
 pub struct OperatorAccount {
     pub uid: String,
@@ -110,6 +110,8 @@ pub struct OperatorAccount {
     pub label: String,
     /// The memory that its restored state takes at least.
     pub restored_bytes: u64,
+    /// Its memory is that of buffers, and no state.
+    pub is_sink: bool,
     /// What it takes now.
     pub memory: Arc<OperatorMemory>,
 }
@@ -153,7 +155,20 @@ impl AttemptMemory {
     /// `None` for an operator without state.
     #[must_use]
     pub fn operator(&self, uid: &str, subtask: u32) -> Option<Arc<OperatorMemory>> {
-        let mut operators = self.operators.iter();
+        self.find(uid, subtask, false)
+    }
+
+    /// The account of a sink's buffers.
+    #[must_use]
+    pub fn sink(&self, uid: &str, subtask: u32) -> Option<Arc<OperatorMemory>> {
+        self.find(uid, subtask, true)
+    }
+
+    fn find(&self, uid: &str, subtask: u32, is_sink: bool) -> Option<Arc<OperatorMemory>> {
+        let mut operators = self
+            .operators
+            .iter()
+            .filter(|operator| operator.is_sink == is_sink);
         let found = operators.find(|operator| operator.subtask == subtask && operator.uid == uid)?;
         Some(Arc::clone(&found.memory))
     }

@@ -300,7 +300,9 @@ impl MemoryGuard {
     ) {
         let (operator, bytes) = attempt.largest_operator();
         let is_runner = operator == RUNNER_LABEL;
+        let is_sink = (attempt.operators.iter()).any(|account| account.is_sink && account.label == operator);
         let size = match attempt.is_restoring() {
+            _ if is_sink => format!("holds {} in its buffers", format_bytes(bytes)),
             _ if is_runner => format!("takes {}", format_bytes(bytes)),
             true => format!("needs at least {} for its restored state", format_bytes(bytes)),
             false => format!("holds {} of state", format_bytes(bytes)),
@@ -316,6 +318,7 @@ impl MemoryGuard {
         };
         let remedy = match attempt.has_spill_store {
             _ if is_runner => RUNNER_REMEDY.to_owned(),
+            _ if is_sink => "start workers with more memory, or give them fewer slots".to_owned(),
             true => format!(
                 "lower '{}', or start workers with more memory",
                 TM_MANAGED_MEMORY.info.key

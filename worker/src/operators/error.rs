@@ -50,6 +50,9 @@ pub enum OperatorFailure {
          the job's script"
     )]
     OutdatedState(JobId),
+    /// A table would be wrong if the operator went on ([`holdfast_dataflow::loss`]).
+    #[error(transparent)]
+    Loss(ConnectorError),
     /// A user-defined function has thrown an exception for a row.
     #[error("function '{name}' failed for the arguments ({arguments}): {exception}")]
     FunctionException {
@@ -107,6 +110,7 @@ impl OperatorFailure {
             | Self::Expression(_)
             | Self::PartialDelete(_)
             | Self::OutdatedState(_)
+            | Self::Loss(_)
             | Self::FunctionException { .. }
             | Self::Arrow(_) => ErrorKind::Permanent,
             Self::Function(error) => match error.kind {
@@ -186,6 +190,12 @@ impl OperatorError {
     #[must_use]
     pub fn connector(action: &'static str, source: ConnectorError) -> Self {
         OperatorFailure::Connector { action, source }.into()
+    }
+
+    /// The error of [`holdfast_dataflow::warnings::Warnings::block_unless_accepted`].
+    #[must_use]
+    pub fn loss(error: ConnectorError) -> Self {
+        OperatorFailure::Loss(error).into()
     }
 
     /// The bad record that an exception of a user-defined function makes. `arguments` are those of the request that has failed.

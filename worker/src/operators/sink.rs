@@ -11,9 +11,11 @@ mod stored;
 
 use super::OperatorFailure;
 use super::registry::{BuildError, OperatorContext, OperatorFactory};
+use super::spillable::Spiller;
+use super::upsert::UpsertBuffer;
 use super::{
     Collector, END_WATERMARK, ErrorKind, Operator, OperatorError, OperatorPoll, OperatorSnapshot,
-    RuntimeProperties, SnapshotError, TaskNotice, UpsertBuffer,
+    RuntimeProperties, SnapshotError, TaskNotice,
 };
 use crate::flow::debloat::WaitReason;
 use crate::state::{KeyedState, RestoredState};
@@ -55,6 +57,8 @@ pub struct SinkOperator {
     uncompleted: BTreeMap<CheckpointId, Option<Vec<Committable>>>,
     /// Rows handed to the writer.
     rows: Arc<AtomicU64>,
+    /// The memory of its buffers and of the writer's, for the worker's memory guard.
+    memory_bytes: Arc<AtomicU64>,
 }
 
 impl SinkOperator {
@@ -70,6 +74,7 @@ impl SinkOperator {
             replay: ReplayPhase::Running,
             uncompleted: BTreeMap::new(),
             rows,
+            memory_bytes: Arc::default(),
         }
     }
 
@@ -92,7 +97,7 @@ impl SinkOperator {
 
     /// Writes the next released batch. Returns whether one was due.
     fn write_released(&mut self) -> Result<bool, OperatorError> {
-        let Some(rows) = self.holding.as_mut().and_then(Holding::pop_due) else {
+        let Some(rows) = self.holding.as_mut().map_or(Ok(None), Holding::pop_due)? else {
             return Ok(false);
         };
         self.write(&rows)?;
@@ -235,6 +240,10 @@ impl Operator for SinkOperator {
                 holding.on_writer_idle();
             }
         }
+        let memory_bytes = self.writer.memory_bytes()
+            + self.upserts.as_ref().map_or(0, UpsertBuffer::memory_bytes)
+            + self.holding.as_ref().map_or(0, Holding::memory_bytes);
+        self.memory_bytes.store(memory_bytes as u64, Ordering::Relaxed);
         let buffered_rows = self.upserts.as_ref().map_or(0, UpsertBuffer::held_rows);
         let has_budget = self.holding.as_ref().is_some_and(Holding::holds);
         let wait = match &mut self.holding {
@@ -298,8 +307,7 @@ impl Operator for SinkOperator {
         let Some(holding) = &mut self.holding else {
             return Ok(());
         };
-        let chunks: Vec<_> = restored.keyed.collect::<Result<_, _>>()?;
-        holding.restore(&chunks)
+        holding.restore(restored.keyed)
     }
 }
 
@@ -318,6 +326,7 @@ impl OperatorFactory for TableSpec {
             (false, false) => HoldPolicy::Never,
         };
         let is_updated = (context.subtask.restored.as_ref()).is_some_and(|restored| restored.is_updated);
+        let spiller = Spiller::new(context.subtask.tmp_dir.clone());
         let holding = (!self.primary_key.is_empty() || self.descriptor.has_constraints).then(|| {
             let layout = HeldLayout {
                 schema: context.output.clone(),
@@ -326,10 +335,9 @@ impl OperatorFactory for TableSpec {
             };
             let reports = HoldReports {
                 waiting_rows: context.held_changes,
-                memory_bytes: context.backend.memory_bytes.clone(),
                 warnings: context.warnings.clone(),
             };
-            let mut holding = Holding::new(policy, layout, context.held_interval, reports);
+            let mut holding = Holding::new(policy, layout, context.held_interval, reports, spiller.sibling());
             if is_updated && takes_upserts {
                 holding.expect_backfill();
             }
@@ -348,9 +356,10 @@ impl OperatorFactory for TableSpec {
         Ok(Box::new(SinkOperator {
             stages_output: properties.stages_output,
             upserts: takes_upserts
-                .then(|| UpsertBuffer::new(&self.primary_key, context.retractions, context.warnings)),
+                .then(|| UpsertBuffer::new(&self.primary_key, context.retractions, spiller)),
             holding,
             replay,
+            memory_bytes: context.backend.memory_bytes.clone(),
             ..SinkOperator::new(writer, properties.commits, context.written)
         }))
     }

@@ -229,6 +229,12 @@ impl PartWriter {
         self.row_bytes
     }
 
+    /// The memory of the rows that wait for their files. The files of partitions hold nothing between two writes.
+    pub(super) fn memory_bytes(&self) -> usize {
+        let unpartitioned = self.open.get("");
+        self.gathered.bytes + unpartitioned.map_or(0, |open| open.buffer.len() + open.held_bytes())
+    }
+
     /// At least so many files have those rows.
     pub(super) fn open_files(&self) -> usize {
         self.open.len().max(self.gathered.folders.len())

@@ -19,6 +19,10 @@ impl IcebergBacklog {
         self.rows_max = Some(BufferLimit::new(target, 1, 1..=QUEUED_BYTES_MAX));
     }
 
+    pub(super) fn bytes(&self) -> usize {
+        self.bytes
+    }
+
     /// An empty queue is never full.
     pub(super) fn is_full(&self) -> bool {
         self.bytes >= QUEUED_BYTES_MAX

@@ -290,6 +290,11 @@ impl DeltaWriter {
         self.open.len()
     }
 
+    /// The memory of the open files.
+    pub(super) fn open_bytes(&self) -> usize {
+        self.open_bytes
+    }
+
     /// Stores open files until the others take less than so many bytes.
     pub(super) fn close_largest(&mut self, kept_bytes: usize) -> Result<()> {
         let mut by_size: Vec<_> = std::mem::take(&mut self.open).into_iter().collect();

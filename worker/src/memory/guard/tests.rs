@@ -247,3 +247,24 @@ fn of_workers_that_share_a_machine_only_the_large_one_is_at_its_limit() {
     assert_eq!([limit(800, Some(850)), limit(800, Some(5000))], [850, 880]);
     assert_eq!(MemoryUsage::of(1, None, Vec::new()), None);
 }
+
+#[test]
+fn the_job_whose_sink_fills_the_memory_is_stopped() {
+    let mut worker = Worker::with(&[200]);
+    let sink = OperatorAccount {
+        uid: "sink".to_owned(),
+        label: "operator 'Sink: o'".to_owned(),
+        is_sink: true,
+        ..OperatorAccount::default()
+    };
+    let attempt = Arc::new(AttemptMemory::new(JobId(1), AttemptId(7), false, vec![sink]));
+    assert!(attempt.operator("sink", 0).is_none(), "its buffers are no state");
+    attempt.sink("sink", 0).unwrap().set_bytes(600 << 20);
+    worker.attempts.push(attempt.clone());
+    assert_eq!(worker.stops_at(900), Some(1));
+    let error = attempt.error().unwrap();
+    assert!(
+        error.contains("'Sink: o'") && error.contains("in its buffers"),
+        "{error}"
+    );
+}

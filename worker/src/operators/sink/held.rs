@@ -2,32 +2,27 @@
 //!
 //! A change is *open* until a barrier comes, *sealed* until that barrier's checkpoint or a later one is complete, and then
 //! *released* to the writer. A checkpoint stores all changes that the writer has not got, and a restore releases them. The
-//! next barrier waits until the server has the released ones. Pure: the time is an argument.
+//! next barrier waits until the server has the released ones. The time is an argument.
 
 use super::budget::HoldBudget;
-use crate::flow::event::batch_bytes;
+use crate::operators::spillable::{SpillableRows, Spiller};
+use crate::state::StateError;
 use holdfast_common::CheckpointId;
 use holdfast_dataflow::rows::RowBatch;
 use std::collections::VecDeque;
 use std::time::Duration;
 
-/// From this many bytes on, the sink accepts rows only on the way to a barrier.
+/// From this many bytes on, the sink accepts rows only on the way to a barrier. Those have no limit, as behind the backfill of
+/// a large state, so they spill.
 const BACKPRESSURE_BYTES: usize = 128 << 20;
-/// Changes are released early if one barrier has this many bytes before it, as behind the backfill of a large state.
-pub(super) const OPEN_BYTES_MAX: usize = 256 << 20;
-
-/// A batch, with the memory that it takes.
-struct HeldRows {
-    rows: RowBatch,
-    bytes: usize,
-}
 
 /// The held changes of one sink subtask, in their order.
 pub(super) struct HeldChanges {
-    released: VecDeque<HeldRows>,
-    sealed: VecDeque<(CheckpointId, HeldRows)>,
-    open: Vec<HeldRows>,
-    open_bytes: usize,
+    released: VecDeque<SpillableRows>,
+    sealed: VecDeque<(CheckpointId, SpillableRows)>,
+    open: Vec<SpillableRows>,
+    spiller: Spiller,
+    /// In memory and on the disk.
     bytes: usize,
     /// The rows that are open or sealed.
     waiting_rows: u64,
@@ -36,45 +31,44 @@ pub(super) struct HeldChanges {
 
 impl HeldChanges {
     /// `interval` is the time between two checkpoints while changes wait.
-    pub(super) fn new(interval: Duration) -> Self {
+    pub(super) fn new(interval: Duration, spiller: Spiller) -> Self {
         Self {
             released: VecDeque::new(),
             sealed: VecDeque::new(),
             open: Vec::new(),
-            open_bytes: 0,
+            spiller,
             bytes: 0,
             waiting_rows: 0,
             budget: HoldBudget::new(interval),
         }
     }
 
-    /// Holds changes. Returns how many rows it has released early, which is 0 as a rule.
-    pub(super) fn hold(&mut self, rows: RowBatch, now_ms: u64) -> u64 {
-        let bytes = batch_bytes(&rows.batch);
-        self.budget.on_rows(rows.len(), now_ms);
-        self.bytes += bytes;
-        self.open_bytes += bytes;
-        self.waiting_rows += rows.len() as u64;
-        self.open.push(HeldRows { rows, bytes });
-        if self.open_bytes <= OPEN_BYTES_MAX {
-            return 0;
-        }
-        self.release_all(now_ms)
+    fn keep(&mut self, rows: RowBatch) -> Result<SpillableRows, StateError> {
+        let kept = self.spiller.keep(rows)?;
+        self.bytes += kept.bytes();
+        Ok(kept)
     }
 
-    /// Releases all changes, whether a checkpoint covers them or not. Returns how many rows have waited.
-    pub(super) fn release_all(&mut self, now_ms: u64) -> u64 {
-        let (early, any) = (self.waiting_rows, CheckpointId(u64::MAX));
+    pub(super) fn hold(&mut self, rows: RowBatch, now_ms: u64) -> Result<(), StateError> {
+        let kept = self.keep(rows)?;
+        self.budget.on_rows(kept.len(), now_ms);
+        self.waiting_rows += kept.len() as u64;
+        self.open.push(kept);
+        Ok(())
+    }
+
+    /// Releases all changes, whether a checkpoint covers them or not.
+    pub(super) fn release_all(&mut self, now_ms: u64) {
+        let any = CheckpointId(u64::MAX);
         self.seal(any, now_ms);
         self.release(any);
-        early
     }
 
     /// Appends changes that a complete checkpoint covers already.
-    pub(super) fn push_released(&mut self, rows: RowBatch) {
-        let bytes = batch_bytes(&rows.batch);
-        self.bytes += bytes;
-        self.released.push_back(HeldRows { rows, bytes });
+    pub(super) fn push_released(&mut self, rows: RowBatch) -> Result<(), StateError> {
+        let kept = self.keep(rows)?;
+        self.released.push_back(kept);
+        Ok(())
     }
 
     /// The barrier of a checkpoint has come.
@@ -83,7 +77,6 @@ impl HeldChanges {
         self.budget.on_barrier(now_ms);
         self.sealed
             .extend(self.open.drain(..).map(|rows| (checkpoint, rows)));
-        self.open_bytes = 0;
     }
 
     /// A checkpoint is complete. It also covers the changes of earlier ones that have failed.
@@ -92,7 +85,7 @@ impl HeldChanges {
             .sealed
             .pop_front_if(|(checkpoint, _)| *checkpoint <= complete)
         {
-            self.waiting_rows -= held.rows.len() as u64;
+            self.waiting_rows -= held.len() as u64;
             self.released.push_back(held);
         }
     }
@@ -103,12 +96,14 @@ impl HeldChanges {
     }
 
     /// The next batch for the writer.
-    pub(super) fn pop(&mut self, now_ms: u64) -> Option<RowBatch> {
-        let HeldRows { rows, bytes } = self.released.pop_front()?;
-        self.bytes -= bytes;
+    pub(super) fn pop(&mut self, now_ms: u64) -> Result<Option<RowBatch>, StateError> {
+        let Some(kept) = self.released.pop_front() else {
+            return Ok(None);
+        };
+        self.bytes -= kept.bytes();
         self.budget
-            .on_handed_over(rows.len(), self.released.is_empty(), now_ms);
-        Some(rows)
+            .on_handed_over(kept.len(), self.released.is_empty(), now_ms);
+        self.spiller.take(kept).map(Some)
     }
 
     /// The server has acknowledged every batch that [`Self::pop`] has returned.
@@ -125,13 +120,9 @@ impl HeldChanges {
     }
 
     /// What a checkpoint stores.
-    pub(super) fn unwritten(&self) -> Vec<RowBatch> {
+    pub(super) fn unwritten(&self) -> Vec<SpillableRows> {
         let sealed = self.sealed.iter().map(|(_, held)| held);
-        self.released
-            .iter()
-            .chain(sealed)
-            .map(|held| held.rows.clone())
-            .collect()
+        self.released.iter().chain(sealed).cloned().collect()
     }
 
     /// The rows that need a checkpoint.
@@ -139,9 +130,8 @@ impl HeldChanges {
         self.waiting_rows
     }
 
-    /// The memory of all changes.
-    pub(super) fn bytes(&self) -> usize {
-        self.bytes
+    pub(super) fn memory_bytes(&self) -> usize {
+        self.spiller.memory_bytes()
     }
 }
 
@@ -161,19 +151,19 @@ mod tests {
     }
 
     fn written(held: &mut HeldChanges) -> Vec<usize> {
-        std::iter::from_fn(|| held.pop(0))
+        std::iter::from_fn(|| held.pop(0).unwrap())
             .map(|rows| rows.len())
             .collect()
     }
 
     #[test]
     fn a_complete_checkpoint_releases_its_changes_and_those_of_failed_ones() {
-        let mut held = HeldChanges::new(SECOND);
+        let mut held = HeldChanges::new(SECOND, Spiller::new(std::env::temp_dir()));
         for checkpoint in 1..=3 {
-            held.hold(rows(checkpoint), 0);
+            held.hold(rows(checkpoint), 0).unwrap();
             held.seal(CheckpointId(checkpoint as u64), 0);
         }
-        held.hold(rows(4), 0);
+        held.hold(rows(4), 0).unwrap();
         assert_eq!(written(&mut held), [0; 0]);
         held.release(CheckpointId(2));
         assert_eq!(held.unwritten().len(), 3);
@@ -182,19 +172,18 @@ mod tests {
     }
 
     #[test]
-    fn memory_is_bounded_by_backpressure_and_then_by_an_early_release() {
-        let (mut held, mebibyte) = (HeldChanges::new(SECOND), rows(1 << 17));
-        let mut early = 0;
-        while early == 0 {
+    fn memory_is_bounded_by_backpressure_and_then_by_the_disk() {
+        let mut held = HeldChanges::new(SECOND, Spiller::new(std::env::temp_dir()));
+        let mebibyte = rows(1 << 17);
+        for mebibytes in 0..260 {
             // So late that the budget allows all rows.
-            assert_eq!(
-                held.pause(0, 1 << 40).is_some(),
-                held.bytes() >= BACKPRESSURE_BYTES
-            );
-            assert!(held.bytes() <= OPEN_BYTES_MAX && !held.has_released());
-            early = held.hold(mebibyte.clone(), 1);
+            assert_eq!(held.pause(0, 1 << 40).is_some(), mebibytes >= 128);
+            held.hold(mebibyte.clone(), 1).unwrap();
+            assert!(held.memory_bytes() <= 256 << 20 && !held.has_released());
         }
-        assert_eq!(written(&mut held).iter().sum::<usize>() as u64, early);
-        assert_eq!((held.bytes(), held.waiting_rows()), (0, 0));
+        held.seal(CheckpointId(1), 1);
+        held.release(CheckpointId(1));
+        assert_eq!(written(&mut held), [1 << 17; 260]);
+        assert_eq!((held.bytes, held.memory_bytes(), held.waiting_rows()), (0, 0, 0));
     }
 }

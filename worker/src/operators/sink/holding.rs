@@ -1,28 +1,28 @@
 //! The states of a keyed sink without transactions: whether it holds its changes, and when its writer gets the released ones.
-//! Pure: the time is an argument.
+//! The time is an argument.
 //!
-//! | stage | at a barrier | when a checkpoint is complete | when the changes exceed the memory |
-//! |---|---|---|---|
-//! | `Backfilling` | `BackfillSealed` | | `BackfillOverflowed` |
-//! | `BackfillOverflowed` | `Holding` | | |
-//! | `BackfillSealed` | | `Holding`, or `Direct` after [`HoldPolicy::UntilConfirmed`] | `Holding` |
-//! | `Holding` | | `Direct` after [`HoldPolicy::UntilConfirmed`] | |
+//! | stage | at a barrier | when a checkpoint is complete |
+//! |---|---|---|
+//! | `Backfilling` | `BackfillSealed` | |
+//! | `BackfillSealed`, `Holding` | | `Holding`, or `Direct` after [`HoldPolicy::UntilConfirmed`] |
 
-use super::held::{HeldChanges, OPEN_BYTES_MAX};
+use super::held::HeldChanges;
 use super::inherited::InheritedChanges;
 use super::stored::HeldLayout;
 use crate::operators::OperatorError;
-use crate::state::KeyedCapture;
+use crate::operators::spillable::Spiller;
+use crate::state::{KeyedCapture, StateError};
 use holdfast_common::CheckpointId;
+use holdfast_dataflow::loss::Loss;
 use holdfast_dataflow::rows::RowBatch;
 use holdfast_dataflow::warnings::Warnings;
 use holdfast_proto::snapshot::KeyGroupState;
+use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
-const RELEASED_EARLY: &str =
-    "changes that were written before their checkpoint completed, and can stay after a failure";
+const LOST_VALUES: &str = "updates after which held changes were written with NULL in a new column";
 
 /// Which changes of an attempt wait for their checkpoint.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -36,9 +36,7 @@ pub(super) enum HoldPolicy {
 
 enum HoldStage {
     /// Holds the backfill of an update or a restore, which may replace the changes that the former script has held.
-    Backfilling(InheritedChanges),
-    /// As `Backfilling`, but the backfill has exceeded the memory, and is written early.
-    BackfillOverflowed(InheritedChanges),
+    Backfilling(Box<InheritedChanges>),
     /// The backfill waits for its checkpoint.
     BackfillSealed,
     Holding,
@@ -60,7 +58,6 @@ enum ReleaseFlow {
 pub(super) struct HoldReports {
     /// The rows that need a checkpoint, which the leader then takes early.
     pub waiting_rows: Arc<AtomicU64>,
-    pub memory_bytes: Arc<AtomicU64>,
     pub warnings: Arc<Warnings>,
 }
 
@@ -71,6 +68,10 @@ pub(super) struct Holding {
     flow: ReleaseFlow,
     changes: HeldChanges,
     layout: HeldLayout,
+    /// Has no content. Each buffer gets a sibling.
+    spiller: Spiller,
+    /// The columns that the restored changes have no values for, until one of those changes is to be written.
+    missing_columns: BTreeSet<String>,
     now_ms: u64,
     reports: HoldReports,
 }
@@ -82,6 +83,7 @@ impl Holding {
         layout: HeldLayout,
         interval: Duration,
         reports: HoldReports,
+        spiller: Spiller,
     ) -> Self {
         Self {
             policy,
@@ -90,8 +92,10 @@ impl Holding {
                 HoldPolicy::UntilConfirmed | HoldPolicy::Always => HoldStage::Holding,
             },
             flow: ReleaseFlow::WriterReady,
-            changes: HeldChanges::new(interval),
+            changes: HeldChanges::new(interval, spiller.sibling()),
             layout,
+            spiller,
+            missing_columns: BTreeSet::new(),
             now_ms: 0,
             reports,
         }
@@ -99,24 +103,47 @@ impl Holding {
 
     /// The attempt begins with the backfill of an update or a restore. Called before [`Self::restore`].
     pub(super) fn expect_backfill(&mut self) {
-        debug_assert_eq!(self.changes.bytes(), 0, "a backfill begins an attempt");
+        debug_assert_eq!(self.changes.waiting_rows(), 0, "a backfill begins an attempt");
         if self.holds() {
-            self.stage = HoldStage::Backfilling(InheritedChanges::default());
+            let inherited = InheritedChanges::new(self.layout.key.clone(), self.spiller.sibling());
+            self.stage = HoldStage::Backfilling(Box::new(inherited));
         }
     }
 
-    pub(super) fn restore(&mut self, chunks: &[KeyGroupState]) -> Result<(), OperatorError> {
-        debug_assert_eq!(self.changes.bytes(), 0, "a restore precedes all rows");
-        let changes = self.layout.restore(chunks, &self.reports.warnings)?;
-        if let HoldStage::Backfilling(inherited) = &mut self.stage {
-            *inherited = InheritedChanges::new(changes, self.layout.key.clone())?;
-        } else {
-            for rows in changes {
-                self.changes.push_released(rows);
+    pub(super) fn restore(
+        &mut self,
+        chunks: impl Iterator<Item = Result<KeyGroupState, StateError>>,
+    ) -> Result<(), OperatorError> {
+        debug_assert_eq!(self.changes.waiting_rows(), 0, "a restore precedes all rows");
+        let mut stored = self.layout.restore(chunks, self.spiller.sibling())?;
+        while let Some(rows) = stored.next_batch()? {
+            self.missing_columns.append(&mut stored.missing_columns);
+            if let HoldStage::Backfilling(inherited) = &mut self.stage {
+                inherited.push(rows)?;
+            } else {
+                self.require_values(&rows)?;
+                self.changes.push_released(rows)?;
             }
         }
         self.report();
         Ok(())
+    }
+
+    /// Blocks the job if these restored changes would write NULL in the place of a value. A deletion needs only its key.
+    fn require_values(&mut self, rows: &RowBatch) -> Result<(), OperatorError> {
+        if self.missing_columns.is_empty() || !(0..rows.len()).any(|row| rows.kind(row).is_accumulate()) {
+            return Ok(());
+        }
+        let columns = Vec::from_iter(std::mem::take(&mut self.missing_columns)).join("', '");
+        let message = format!(
+            "the checkpoint has changes that the former script has not written, and they would get NULL in the column \
+             '{columns}'. Let the former script write them before you update the job"
+        );
+        let loss = Loss::new(LOST_VALUES, &columns, message);
+        self.reports
+            .warnings
+            .block_unless_accepted(&loss)
+            .map_err(OperatorError::loss)
     }
 
     /// Whether new changes wait for their checkpoint.
@@ -128,35 +155,23 @@ impl Holding {
     pub(super) fn pass(&mut self, rows: RowBatch) -> Result<Option<RowBatch>, OperatorError> {
         match &mut self.stage {
             HoldStage::Direct if !self.changes.has_released() => return Ok(Some(rows)),
-            HoldStage::Direct => self.changes.push_released(rows),
-            HoldStage::Backfilling(inherited) | HoldStage::BackfillOverflowed(inherited) => {
+            HoldStage::Direct => self.changes.push_released(rows)?,
+            HoldStage::Backfilling(inherited) => {
                 inherited.supersede(&rows)?;
-                self.hold(rows);
+                self.hold(rows)?;
             }
-            HoldStage::BackfillSealed | HoldStage::Holding => self.hold(rows),
+            HoldStage::BackfillSealed | HoldStage::Holding => self.hold(rows)?,
         }
         self.report();
         Ok(None)
     }
 
-    fn hold(&mut self, rows: RowBatch) {
+    fn hold(&mut self, rows: RowBatch) -> Result<(), StateError> {
         debug_assert!(self.holds());
         if rows.is_empty() {
-            return;
+            return Ok(());
         }
-        let early_rows = self.changes.hold(rows, self.now_ms);
-        if early_rows == 0 {
-            return;
-        }
-        self.stage = match std::mem::replace(&mut self.stage, HoldStage::Holding) {
-            HoldStage::Backfilling(inherited) => HoldStage::BackfillOverflowed(inherited),
-            HoldStage::BackfillSealed => HoldStage::Holding,
-            other => other,
-        };
-        self.reports.warnings.report(RELEASED_EARLY, early_rows, || {
-            let mebibytes = OPEN_BYTES_MAX >> 20;
-            format!("more than {mebibytes} MiB reached one subtask between two barriers; raise the sink's parallelism")
-        });
+        self.changes.hold(rows, self.now_ms)
     }
 
     /// A barrier waits until the writer has the released changes.
@@ -172,19 +187,19 @@ impl Holding {
             !self.changes.has_released(),
             "a barrier follows the released changes"
         );
-        let (stage, inherited) = match std::mem::replace(&mut self.stage, HoldStage::Holding) {
-            HoldStage::Backfilling(inherited) => (HoldStage::BackfillSealed, inherited),
-            HoldStage::BackfillOverflowed(inherited) => (HoldStage::Holding, inherited),
-            other => (other, InheritedChanges::default()),
-        };
-        self.stage = stage;
-        for rows in inherited.into_remaining()? {
-            self.hold(rows);
+        match std::mem::replace(&mut self.stage, HoldStage::BackfillSealed) {
+            HoldStage::Backfilling(mut inherited) => {
+                while let Some(rows) = inherited.pop_remaining()? {
+                    self.require_values(&rows)?;
+                    self.hold(rows)?;
+                }
+            }
+            other => self.stage = other,
         }
         self.changes.seal(checkpoint, self.now_ms);
         self.report();
         let unwritten = self.changes.unwritten();
-        Ok((!unwritten.is_empty()).then(|| self.layout.capture(unwritten)))
+        Ok((!unwritten.is_empty()).then(|| self.layout.capture(unwritten, self.spiller.sibling())))
     }
 
     /// A checkpoint of this attempt is complete.
@@ -224,16 +239,16 @@ impl Holding {
     }
 
     /// The next released batch, if the writer is to get it now.
-    pub(super) fn pop_due(&mut self) -> Option<RowBatch> {
+    pub(super) fn pop_due(&mut self) -> Result<Option<RowBatch>, StateError> {
         if !self.is_due() {
-            return None;
+            return Ok(None);
         }
-        let rows = self.changes.pop(self.now_ms);
+        let rows = self.changes.pop(self.now_ms)?;
         if self.flow == ReleaseFlow::BarrierWaits && !self.changes.has_released() {
             self.flow = ReleaseFlow::WriterReady;
         }
         self.report();
-        rows
+        Ok(rows)
     }
 
     pub(super) fn has_released(&self) -> bool {
@@ -256,9 +271,13 @@ impl Holding {
         self.changes.pause(buffered_rows, self.now_ms)
     }
 
+    pub(super) fn memory_bytes(&self) -> usize {
+        self.changes.memory_bytes() + self.inherited().map_or(0, InheritedChanges::memory_bytes)
+    }
+
     fn inherited(&self) -> Option<&InheritedChanges> {
         match &self.stage {
-            HoldStage::Backfilling(inherited) | HoldStage::BackfillOverflowed(inherited) => Some(inherited),
+            HoldStage::Backfilling(inherited) => Some(inherited),
             HoldStage::BackfillSealed | HoldStage::Holding | HoldStage::Direct => None,
         }
     }
@@ -271,7 +290,5 @@ impl Holding {
         debug_assert!(self.flow != ReleaseFlow::BarrierWaits || self.changes.has_released());
         let waiting_rows = self.changes.waiting_rows() + self.inherited().map_or(0, InheritedChanges::keys);
         self.reports.waiting_rows.store(waiting_rows, Ordering::Relaxed);
-        let bytes = self.changes.bytes() as u64;
-        self.reports.memory_bytes.store(bytes, Ordering::Relaxed);
     }
 }

@@ -3,14 +3,15 @@
 
 use crate::keys::canonical::KeyBatch;
 use crate::operators::OperatorError;
+use crate::operators::spillable::{SpillableRows, Spiller};
 use arrow::array::BooleanArray;
 use holdfast_dataflow::rows::RowBatch;
-use std::collections::HashSet;
+use std::collections::{HashSet, VecDeque};
 
 /// Changes of an upsert sink, of which a key's last one decides.
-#[derive(Default)]
 pub(super) struct InheritedChanges {
-    changes: Vec<RowBatch>,
+    changes: VecDeque<SpillableRows>,
+    spiller: Spiller,
     key: Vec<usize>,
     /// Their keys that the new script has not changed.
     unchanged: HashSet<Vec<u8>>,
@@ -18,18 +19,26 @@ pub(super) struct InheritedChanges {
 }
 
 impl InheritedChanges {
-    pub(super) fn new(changes: Vec<RowBatch>, key: Vec<usize>) -> Result<Self, OperatorError> {
-        let (mut keys, mut unchanged) = (KeyBatch::default(), HashSet::new());
-        for rows in &changes {
-            keys.fill(&rows.batch, &key)?;
-            unchanged.extend((0..rows.len()).map(|row| keys.key(row).to_vec()));
-        }
-        Ok(Self {
-            changes,
+    pub(super) fn new(key: Vec<usize>, spiller: Spiller) -> Self {
+        Self {
+            changes: VecDeque::new(),
+            spiller,
             key,
-            unchanged,
-            keys,
-        })
+            unchanged: HashSet::new(),
+            keys: KeyBatch::default(),
+        }
+    }
+
+    pub(super) fn push(&mut self, rows: RowBatch) -> Result<(), OperatorError> {
+        self.keys.fill(&rows.batch, &self.key)?;
+        let keys = (0..rows.len()).map(|row| self.keys.key(row).to_vec());
+        self.unchanged.extend(keys);
+        self.changes.push_back(self.spiller.keep(rows)?);
+        Ok(())
+    }
+
+    pub(super) fn memory_bytes(&self) -> usize {
+        self.spiller.memory_bytes() + self.unchanged.len() * size_of::<Vec<u8>>()
     }
 
     pub(super) fn keys(&self) -> u64 {
@@ -48,15 +57,15 @@ impl InheritedChanges {
         Ok(())
     }
 
-    /// The changes that remain, in their order.
-    pub(super) fn into_remaining(mut self) -> Result<Vec<RowBatch>, OperatorError> {
-        let mut remaining = Vec::new();
-        for rows in self.changes {
-            self.keys.fill(&rows.batch, &self.key)?;
-            let is_kept = |row: usize| self.unchanged.contains(self.keys.key(row));
-            let keep = BooleanArray::from((0..rows.len()).map(is_kept).collect::<Vec<_>>());
-            remaining.push(rows.filter(&keep)?);
-        }
-        Ok(remaining)
+    /// What remains of the next batch.
+    pub(super) fn pop_remaining(&mut self) -> Result<Option<RowBatch>, OperatorError> {
+        let Some(kept) = self.changes.pop_front() else {
+            return Ok(None);
+        };
+        let rows = self.spiller.take(kept)?;
+        self.keys.fill(&rows.batch, &self.key)?;
+        let is_kept = |row: usize| self.unchanged.contains(self.keys.key(row));
+        let keep = BooleanArray::from((0..rows.len()).map(is_kept).collect::<Vec<_>>());
+        Ok(Some(rows.filter(&keep)?))
     }
 }

@@ -1,4 +1,5 @@
 //! A keyed sink against a model of its table, in all orders of rows, barriers, completions, a full writer and restores.
+//! The sink has memory for all changes, for one, or for none.
 
 #![allow(clippy::unwrap_used)]
 
@@ -7,8 +8,10 @@ use crate::state::KeyedCapture;
 use arrow::array::{ArrayRef, AsArray, Int64Array};
 use arrow::datatypes::Int64Type;
 use arrow::record_batch::RecordBatch;
+use holdfast_common::loss::LossId;
 use holdfast_dataflow::connector::PrepareJob;
 use holdfast_dataflow::rows::RowKind;
+use holdfast_dataflow::warnings::Warnings;
 use holdfast_proto::snapshot::KeyGroupState;
 use parking_lot::Mutex;
 use proptest::prelude::*;
@@ -17,6 +20,7 @@ use std::time::Duration;
 
 /// A key and its new value. No two changes have the same value.
 type Change = (i64, i64);
+const CHANGE_BYTES: usize = size_of::<Change>();
 
 /// The database, and the writer's buffer before it.
 #[derive(Default)]
@@ -141,6 +145,7 @@ struct ModelCheckpoint {
 }
 
 struct Model {
+    memory_bytes_max: usize,
     sink: SinkOperator,
     server: Arc<Mutex<Server>>,
     waiting_rows: Arc<AtomicU64>,
@@ -165,7 +170,12 @@ fn batch(changes: &[Change]) -> RecordBatch {
     RecordBatch::try_from_iter([("k", column(|change| change.0)), ("v", column(|change| change.1))]).unwrap()
 }
 
-fn new_sink(policy: HoldPolicy, server: &Arc<Mutex<Server>>, waiting_rows: &Arc<AtomicU64>) -> SinkOperator {
+fn new_sink(
+    policy: HoldPolicy,
+    server: &Arc<Mutex<Server>>,
+    waiting_rows: &Arc<AtomicU64>,
+    memory_bytes_max: usize,
+) -> SinkOperator {
     let layout = HeldLayout {
         schema: batch(&[]).schema(),
         key: vec![0],
@@ -175,18 +185,26 @@ fn new_sink(policy: HoldPolicy, server: &Arc<Mutex<Server>>, waiting_rows: &Arc<
         waiting_rows: waiting_rows.clone(),
         ..HoldReports::default()
     };
+    let spiller = Spiller::with_memory(std::env::temp_dir(), memory_bytes_max);
     SinkOperator {
-        holding: Some(Holding::new(policy, layout, Duration::from_secs(1), reports)),
+        holding: Some(Holding::new(
+            policy,
+            layout,
+            Duration::from_secs(1),
+            reports,
+            spiller,
+        )),
         replay: ReplayPhase::Ending,
         ..SinkOperator::new(Box::new(ModelWriter(server.clone())), false, Arc::default())
     }
 }
 
 impl Model {
-    fn new() -> Self {
+    fn new(memory_bytes_max: usize) -> Self {
         let (server, waiting_rows) = (Arc::default(), Arc::default());
         Self {
-            sink: new_sink(HoldPolicy::Always, &server, &waiting_rows),
+            memory_bytes_max,
+            sink: new_sink(HoldPolicy::Always, &server, &waiting_rows, memory_bytes_max),
             server,
             waiting_rows,
             changes: Vec::new(),
@@ -291,12 +309,14 @@ impl Model {
             table,
             ..Server::default()
         }));
-        self.sink = new_sink(policy, &self.server, &self.waiting_rows);
+        self.sink = new_sink(policy, &self.server, &self.waiting_rows, self.memory_bytes_max);
         let holding = self.sink.holding.as_mut().unwrap();
         if start == Start::Backfill(policy) {
             holding.expect_backfill();
         }
-        holding.restore(&self.complete.stored).unwrap();
+        holding
+            .restore(self.complete.stored.iter().cloned().map(Ok))
+            .unwrap();
         self.pending.clear();
         self.changes.clone_from(&self.complete.changes);
         self.policy = policy;
@@ -315,6 +335,9 @@ impl Model {
     }
 
     fn check(&self) {
+        let holding = self.sink.holding.as_ref().unwrap();
+        // Inherited changes have their own limit, and an index of two keys.
+        assert!(holding.memory_bytes() <= self.memory_bytes_max.saturating_mul(2).saturating_add(48));
         let server = self.server.lock();
         if self.must_hold {
             let is_covered = |change| self.complete.changes.contains(change);
@@ -360,9 +383,9 @@ impl Model {
 }
 
 /// Runs the events, and returns those that can follow.
-fn run(history: &[Event]) -> Vec<Event> {
+fn run(history: &[Event], memory_bytes_max: usize) -> Vec<Event> {
     let outcome = std::panic::catch_unwind(|| {
-        let mut model = Model::new();
+        let mut model = Model::new(memory_bytes_max);
         for event in history {
             if model.can(*event) {
                 model.apply(*event);
@@ -372,18 +395,18 @@ fn run(history: &[Event]) -> Vec<Event> {
         model.finish();
         next
     });
-    outcome.unwrap_or_else(|_| panic!("after {history:?}"))
+    outcome.unwrap_or_else(|_| panic!("after {history:?} with {memory_bytes_max} bytes"))
 }
 
 /// Returns the number of orders.
-fn run_all_orders(history: &mut Vec<Event>, depth: usize) -> usize {
-    let next = run(history);
+fn run_all_orders(history: &mut Vec<Event>, depth: usize, memory_bytes_max: usize) -> usize {
+    let next = run(history, memory_bytes_max);
     if depth == 0 {
         return 1;
     }
     let orders = next.into_iter().map(|event| {
         history.push(event);
-        let orders = run_all_orders(history, depth - 1);
+        let orders = run_all_orders(history, depth - 1, memory_bytes_max);
         history.pop();
         orders
     });
@@ -393,8 +416,19 @@ fn run_all_orders(history: &mut Vec<Event>, depth: usize) -> usize {
 #[test]
 fn the_table_is_exact_after_every_order_of_five_events() {
     // Two changes wait for their checkpoint, so that the first event can already release or restore them.
-    let orders = run_all_orders(&mut vec![Event::Row, Event::Row, Event::Barrier], 5);
+    let orders = run_all_orders(&mut vec![Event::Row, Event::Row, Event::Barrier], 5, usize::MAX);
     assert!(orders > 7usize.pow(5), "{orders}");
+}
+
+#[test]
+fn the_table_is_exact_after_every_order_of_three_events_with_spilled_changes() {
+    for memory_bytes_max in [0, CHANGE_BYTES] {
+        run_all_orders(
+            &mut vec![Event::Row, Event::Row, Event::Barrier],
+            3,
+            memory_bytes_max,
+        );
+    }
 }
 
 proptest! {
@@ -402,36 +436,72 @@ proptest! {
     fn the_table_is_exact_after_long_histories(history in prop::collection::vec(
         prop_oneof![4 => prop::sample::select(events()[..6].to_vec()), 1 => prop::sample::select(events())],
         0..80,
-    )) {
-        run(&history);
+    ), memory_bytes_max in prop::sample::select(vec![0, CHANGE_BYTES, usize::MAX])) {
+        run(&history, memory_bytes_max);
     }
 }
 
 #[test]
-fn a_backfill_that_exceeds_the_memory_ends_the_replay_and_still_replaces_changes() {
-    let mut model = Model::new();
-    for event in [Event::Row, Event::Row, Event::Barrier, Event::CompleteOldest] {
+fn changes_beyond_the_memory_wait_for_their_checkpoint_and_are_restored_in_their_order() {
+    let mut model = Model::new(64 << 10);
+    // Each key group has several chunks.
+    let changes: Vec<Change> = (0..150_000).map(|number| (number * 7 % 1000, number)).collect();
+    for part in changes.chunks(1000) {
+        model.sink.on_rows(0, batch(part).into(), &mut NoOutput).unwrap();
+    }
+    model.barrier();
+    assert_eq!(model.server.lock().received, []);
+    model.complete = model.pending.pop().unwrap();
+    assert!(
+        model.complete.stored.len() > 2 && model.complete.stored.is_sorted_by_key(|chunk| chunk.key_group)
+    );
+    model.restore(Start::Restart(HoldPolicy::Always));
+    model.barrier();
+    assert!(model.server.lock().received == changes);
+}
+
+#[test]
+fn a_held_change_without_the_value_of_a_new_column_is_a_loss_unless_the_backfill_replaces_it() {
+    let mut model = Model::new(usize::MAX);
+    for event in [Event::Row, Event::Barrier, Event::CompleteOldest] {
         model.apply(event);
     }
-    let mut sink = new_sink(HoldPolicy::Always, &model.server, &model.waiting_rows);
-    let holding = sink.holding.as_mut().unwrap();
-    holding.expect_backfill();
-    holding.restore(&model.complete.stored).unwrap();
-    let mebibyte = RowBatch::from(batch(&vec![(7, 7); 1 << 16]));
-    while !holding.has_released() {
-        assert!(holding.has_replay_left());
-        holding.pass(mebibyte.clone()).unwrap();
+    let wider = |key: i64| {
+        let column = || Arc::new(Int64Array::from(vec![key])) as ArrayRef;
+        RecordBatch::try_from_iter([("k", column()), ("v", column()), ("added", column())]).unwrap()
+    };
+    let update = |backfilled_key: Option<i64>, accepted: Option<LossId>| -> Result<(), OperatorError> {
+        let layout = HeldLayout {
+            schema: wider(0).schema(),
+            key: vec![0],
+            groups: 2,
+        };
+        let reports = HoldReports {
+            warnings: Arc::new(Warnings::accepting(accepted.into_iter().collect())),
+            ..HoldReports::default()
+        };
+        let spiller = Spiller::new(std::env::temp_dir());
+        let mut holding = Holding::new(
+            HoldPolicy::Always,
+            layout,
+            Duration::from_secs(1),
+            reports,
+            spiller,
+        );
+        if backfilled_key.is_some() {
+            holding.expect_backfill();
+        }
+        holding.restore(model.complete.stored.iter().cloned().map(Ok))?;
+        if let Some(key) = backfilled_key {
+            holding.pass(wider(key).into())?;
+            holding.seal(CheckpointId(9))?;
+        }
+        Ok(())
+    };
+    update(Some(0), None).unwrap();
+    for backfilled_key in [None, Some(1)] {
+        let error = update(backfilled_key, None).unwrap_err().to_string();
+        assert!(error.contains("NULL in the column 'added'"), "{error}");
+        update(backfilled_key, LossId::named_in(&error)).unwrap();
     }
-    while holding.pop_due().is_some() {}
-    assert!(!holding.has_replay_left());
-    holding.pass(batch(&[(0, 9)]).into()).unwrap();
-    holding.seal(CheckpointId(9)).unwrap();
-    holding.release(CheckpointId(9));
-    let written: Vec<_> = std::iter::from_fn(|| holding.pop_due())
-        .map(|rows| rows.batch)
-        .collect();
-    assert_eq!(
-        written.iter().map(RecordBatch::columns).collect::<Vec<_>>(),
-        [batch(&[(0, 9)]).columns(), batch(&[(1, 2)]).columns()]
-    );
 }

@@ -3,39 +3,32 @@
 //! An update may arrive in two halves that are far apart: a join retracts thousands of rows before it adds them again, and
 //! the halves may take different channels. The buffer therefore holds a retraction until a row of the same key replaces it,
 //! or until its round is over ([`crate::flow::rounds`]) or a barrier comes. Then it is a deletion. Later rows wait behind it,
-//! because a database can observe the order of changes to different keys.
+//! because a database can observe the order of changes to different keys. The buffer cannot push back, since it waits for
+//! some of the next rows, so it spills.
 
-use crate::flow::event::batch_bytes;
 use crate::flow::rounds::Rounds;
 use crate::keys::canonical::KeyBatch;
 use crate::operators::OperatorError;
+use crate::operators::spillable::{SpillableRows, Spiller};
 use crate::state::table::SmallBytes;
 use arrow::array::BooleanArray;
 use hashbrown::HashTable;
 use holdfast_dataflow::retractions::RetractionRule;
 use holdfast_dataflow::rows::{RowBatch, RowKind};
-use holdfast_dataflow::warnings::Warnings;
 use std::collections::VecDeque;
-use std::sync::Arc;
-
-/// Bytes of rows that wait at most. The buffer cannot push back, since it waits for some of the next rows.
-const HELD_BYTES_MAX: usize = 256 << 20;
-const WRITTEN_EARLY: &str =
-    "deletions that were written before it was known whether an update replaces their rows";
 
 /// Buffers the retractions of one upsert sink subtask.
-pub struct UpsertBuffer {
+pub(in crate::operators) struct UpsertBuffer {
     key: Vec<usize>,
     /// See [`RetractionRule::SinkDeletes`]. `None` if the plan guarantees that every retraction is replaced.
     deletes_are_final: Option<bool>,
-    warnings: Arc<Warnings>,
+    spiller: Spiller,
     keys: KeyBatch,
     queue: VecDeque<HeldBatch>,
     /// The number of the first batch of the queue. Batches are numbered as they come.
     first_batch: u64,
     /// The batches before this number are released, whatever their round.
     flushed_before: u64,
-    held_bytes: usize,
     held_rows: usize,
     /// The retractions that wait for a replacement, by their keys.
     waiting: HashTable<Retraction>,
@@ -43,7 +36,7 @@ pub struct UpsertBuffer {
 }
 
 struct HeldBatch {
-    rows: RowBatch,
+    rows: SpillableRows,
     /// False for the retractions that were replaced.
     keep: Vec<bool>,
     /// The hashes of the keys that it has put into `waiting`.
@@ -51,7 +44,6 @@ struct HeldBatch {
     /// How many of those still wait.
     waiting: usize,
     round: u64,
-    bytes: usize,
 }
 
 struct Retraction {
@@ -69,7 +61,7 @@ fn spread(hash: u64) -> u64 {
 impl UpsertBuffer {
     /// For a sink with this primary key.
     #[must_use]
-    pub fn new(key: &[usize], rule: &RetractionRule, warnings: Arc<Warnings>) -> Self {
+    pub fn new(key: &[usize], rule: &RetractionRule, spiller: Spiller) -> Self {
         let deletes_are_final = match rule {
             RetractionRule::SinkDeletes { deletes_are_final } => Some(*deletes_are_final),
             _ => None,
@@ -77,12 +69,11 @@ impl UpsertBuffer {
         Self {
             key: key.to_vec(),
             deletes_are_final,
-            warnings,
+            spiller,
             keys: KeyBatch::default(),
             queue: VecDeque::new(),
             first_batch: 0,
             flushed_before: 0,
-            held_bytes: 0,
             held_rows: 0,
             waiting: HashTable::new(),
             rounds: Rounds::default(),
@@ -104,30 +95,27 @@ impl UpsertBuffer {
             return Ok(Some(rows.filter(&keep)?));
         };
         self.keys.fill(&rows.batch, &self.key)?;
-        let bytes = batch_bytes(&rows.batch);
-        self.held_bytes += bytes;
         self.held_rows += rows.len();
         self.queue.push_back(HeldBatch {
             keep: vec![true; rows.len()],
-            rows,
+            rows: self.spiller.keep(rows.clone())?,
             hashes: Vec::new(),
             waiting: 0,
             round: self.rounds.newest,
-            bytes,
         });
-        self.match_last_batch(deletes_are_final);
+        self.match_last_batch(&rows, deletes_are_final);
         self.pop()
     }
 
     /// Lets the rows of the last batch replace retractions, and makes its own retractions wait.
-    fn match_last_batch(&mut self, deletes_are_final: bool) {
+    fn match_last_batch(&mut self, rows: &RowBatch, deletes_are_final: bool) {
         let last = self.queue.len() - 1;
-        let len = self.queue[last].rows.len();
+        let len = rows.len();
         for row in 0..len {
             let (hash, key) = (self.keys.hashes[row], self.keys.key(row));
             let is_same_key = |retraction: &Retraction| *retraction.key == *key;
             let batch = &mut self.queue[last];
-            let kind = batch.rows.kind(row);
+            let kind = rows.kind(row);
             if kind.is_accumulate() {
                 if !self.waiting.is_empty()
                     && let Ok(entry) = self.waiting.find_entry(spread(hash), is_same_key)
@@ -144,7 +132,7 @@ impl UpsertBuffer {
                 continue;
             }
             let is_replaced_at_once =
-                row + 1 < len && batch.rows.kind(row + 1).is_accumulate() && self.keys.key(row + 1) == key;
+                row + 1 < len && rows.kind(row + 1).is_accumulate() && self.keys.key(row + 1) == key;
             if is_replaced_at_once || self.waiting.find(spread(hash), is_same_key).is_some() {
                 batch.keep[row] = false;
                 self.held_rows -= 1;
@@ -163,8 +151,9 @@ impl UpsertBuffer {
         }
     }
 
-    /// Whether nothing can replace a retraction of the first batch any more.
-    fn is_first_complete(&self) -> bool {
+    /// Whether [`Self::pop`] has a batch: nothing can replace a retraction of the first one any more.
+    #[must_use]
+    pub fn has_more(&self) -> bool {
         self.queue.front().is_some_and(|first| {
             first.waiting == 0 || first.round < self.rounds.oldest || self.first_batch < self.flushed_before
         })
@@ -176,29 +165,21 @@ impl UpsertBuffer {
         self.held_rows
     }
 
-    /// Whether [`Self::pop`] has a batch.
+    /// The memory of the rows that wait, and of their index.
     #[must_use]
-    pub fn has_more(&self) -> bool {
-        self.is_first_complete() || self.held_bytes > HELD_BYTES_MAX
+    pub fn memory_bytes(&self) -> usize {
+        self.spiller.memory_bytes() + self.waiting.len() * size_of::<Retraction>()
     }
 
     /// The next batch that may be written.
     ///
     /// # Errors
-    /// If Arrow cannot filter the batch.
+    /// If the batch cannot be read from the disk.
     pub fn pop(&mut self) -> Result<Option<RowBatch>, OperatorError> {
-        let (has_more, is_complete) = (self.has_more(), self.is_first_complete());
-        let Some(mut batch) = self.queue.pop_front_if(|_| has_more) else {
+        let has_more = self.has_more();
+        let Some(batch) = self.queue.pop_front_if(|_| has_more) else {
             return Ok(None);
         };
-        if !is_complete {
-            self.warnings.report(WRITTEN_EARLY, batch.waiting as u64, || {
-                let mebibytes = HELD_BYTES_MAX >> 20;
-                format!(
-                    "more than {mebibytes} MiB of changes waited in one subtask; raise the sink's parallelism"
-                )
-            });
-        }
         for hash in batch.hashes {
             let is_of_batch =
                 |retraction: &Retraction| retraction.batch == self.first_batch && retraction.hash == hash;
@@ -207,10 +188,9 @@ impl UpsertBuffer {
             }
         }
         self.first_batch += 1;
-        self.held_bytes -= batch.bytes;
         self.held_rows -= batch.keep.iter().filter(|keep| **keep).count();
-        for kind in batch
-            .rows
+        let mut rows = self.spiller.take(batch.rows)?;
+        for kind in rows
             .kinds
             .iter_mut()
             .flatten()
@@ -218,7 +198,7 @@ impl UpsertBuffer {
         {
             *kind = RowKind::Delete;
         }
-        Ok(Some(batch.rows.filter(&BooleanArray::from(batch.keep))?))
+        Ok(Some(rows.filter(&BooleanArray::from(batch.keep))?))
     }
 
     /// The rounds of the task's input have advanced.
@@ -240,14 +220,19 @@ mod tests {
     use arrow::array::{ArrayRef, AsArray, Int32Array};
     use arrow::datatypes::Int32Type;
     use arrow::record_batch::RecordBatch;
+    use std::sync::Arc;
 
     type Change = (RowKind, i32);
 
-    fn buffer() -> UpsertBuffer {
+    fn buffer(memory_bytes_max: usize) -> UpsertBuffer {
         let rule = RetractionRule::SinkDeletes {
             deletes_are_final: false,
         };
-        UpsertBuffer::new(&[0], &rule, Arc::default())
+        UpsertBuffer::new(
+            &[0],
+            &rule,
+            Spiller::with_memory(std::env::temp_dir(), memory_bytes_max),
+        )
     }
 
     /// Pushes changes, and returns all that may be written.
@@ -269,7 +254,10 @@ mod tests {
 
     #[test]
     fn a_retraction_waits_for_its_round_and_later_rows_wait_behind_it() {
-        let mut buffer = buffer();
+        [usize::MAX, 12, 0].map(buffer).into_iter().for_each(check_rounds);
+    }
+
+    fn check_rounds(mut buffer: UpsertBuffer) {
         buffer.on_rounds(Rounds { oldest: 3, newest: 5 });
         assert_eq!(
             push(&mut buffer, &[(Delete, 1), (UpdateBefore, 2), (Delete, 1)]),
@@ -281,12 +269,12 @@ mod tests {
         let wanted = [(Delete, 2), (Insert, 3), (UpdateAfter, 1)];
         assert_eq!(push(&mut buffer, &[]), wanted);
         assert_eq!(push(&mut buffer, &[(Insert, 2)]), [(Insert, 2)]);
-        assert!(buffer.waiting.is_empty() && buffer.held_bytes == 0);
+        assert!(buffer.waiting.is_empty() && buffer.memory_bytes() == 0);
     }
 
     #[test]
     fn a_barrier_releases_everything() {
-        let mut buffer = buffer();
+        let mut buffer = buffer(usize::MAX);
         assert_eq!(push(&mut buffer, &[(Delete, 1)]), []);
         buffer.flush();
         assert_eq!(push(&mut buffer, &[(Delete, 2)]), [(Delete, 1)]);

@@ -10,7 +10,7 @@ mod recall;
 mod sweep;
 mod versions;
 
-pub use buffer::UpsertBuffer;
+pub(super) use buffer::UpsertBuffer;
 use materialize::Materialize;
 use normalize::Normalize;
 use recall::Recall;

@@ -210,6 +210,10 @@ impl SinkWriter for RollingWriter {
         self.files.debloat(target);
     }
 
+    fn memory_bytes(&self) -> usize {
+        self.files.memory_bytes()
+    }
+
     fn poll(&mut self, now_ms: u64) -> Result<Readiness, ConnectorError> {
         self.files.poll(now_ms)
     }
