@@ -5,6 +5,8 @@
 
 use super::dag::{Dag, DagNode};
 use super::retractions::role;
+use holdfast_dataflow::connector::ConnectorRegistry;
+use holdfast_dataflow::descriptor::descriptor_of;
 use holdfast_dataflow::expr::{ExprRef, Term};
 use holdfast_dataflow::failed_rows::{FailedRowReplacement, FailedRowRule};
 use holdfast_dataflow::graph::TableSpec;
@@ -15,11 +17,21 @@ use holdfast_dataflow::retractions::RetractionRule;
 use std::sync::Arc;
 
 /// The rule of each operator. `delete_keys` is the result of [`super::retractions::choose_rules`].
-pub(super) fn choose_rules(dag: &mut Dag, delete_keys: &[Option<Vec<usize>>]) {
+pub(super) fn choose_rules(
+    dag: &mut Dag,
+    delete_keys: &[Option<Vec<usize>>],
+    registry: &dyn ConnectorRegistry,
+) {
+    let is_complete = complete_changelogs(dag, registry);
     let rules: Vec<(usize, FailedRowRule)> = rejecting_tables(dag)
         .into_iter()
         .enumerate()
-        .filter_map(|(id, table)| Some((id, rule_of(dag, id, table?, delete_keys[id].as_deref())?)))
+        .filter_map(|(id, table)| {
+            Some((
+                id,
+                rule_of(dag, id, table?, delete_keys[id].as_deref(), is_complete[id])?,
+            ))
+        })
         .collect();
     for (id, rule) in rules {
         if rule.replacement == FailedRowReplacement::Retraction {
@@ -72,7 +84,13 @@ fn passes_source_rows(node: &DagNode) -> bool {
     !node.spec.is_stateful() || matches!(role(node), Reads(_) | Normalizes { .. } | Recalls(_))
 }
 
-fn rule_of(dag: &Dag, id: usize, table: &TableSpec, delete_key: Option<&[usize]>) -> Option<FailedRowRule> {
+fn rule_of(
+    dag: &Dag,
+    id: usize,
+    table: &TableSpec,
+    delete_key: Option<&[usize]>,
+    is_complete: bool,
+) -> Option<FailedRowRule> {
     let spec = &dag.nodes[id].spec;
     let is_column = |expr: &&ExprRef| matches!(expr.terms()[..], [Term::Column(_)]);
     let mut event_times = Vec::new();
@@ -93,7 +111,11 @@ fn rule_of(dag: &Dag, id: usize, table: &TableSpec, delete_key: Option<&[usize]>
     let is_recalled = matches!(spec, OperatorSpec::FunctionCall(call) if call.is_recalled);
     let replacement = match delete_key {
         Some(key) => FailedRowReplacement::Delete(key.to_vec()),
-        None if is_recalled && dag.consumer_ids(id).all(|next| knows_all_rows(dag, next)) => {
+        None if is_recalled
+            && dag
+                .consumer_ids(id)
+                .all(|next| knows_all_rows(dag, next, is_complete)) =>
+        {
             FailedRowReplacement::Retraction
         }
         None => FailedRowReplacement::Nothing,
@@ -109,9 +131,29 @@ fn rule_of(dag: &Dag, id: usize, table: &TableSpec, delete_key: Option<&[usize]>
 
 /// Whether an operator is a Recall that may drop the retraction of a row that it does not know. It may not if rows expire, or if
 /// a sink may have the row from before the job's start.
-fn knows_all_rows(dag: &Dag, id: usize) -> bool {
+fn knows_all_rows(dag: &Dag, id: usize, is_complete: bool) -> bool {
     matches!(&dag.nodes[id].spec, OperatorSpec::Recall(recall) if recall.ttl_ms.is_none())
-        && feeds_only_state(dag, id)
+        && (is_complete || feeds_only_state(dag, id))
+}
+
+/// For each operator: whether it emits the insertion of every row that it retracts.
+fn complete_changelogs(dag: &Dag, registry: &dyn ConnectorRegistry) -> Vec<bool> {
+    let mut complete: Vec<bool> = Vec::with_capacity(dag.nodes.len());
+    for node in &dag.nodes {
+        let omits_rows = match &node.spec {
+            OperatorSpec::Source(source) => {
+                let table = TableSpec {
+                    descriptor: descriptor_of(registry, &source.table),
+                    ..source.table.clone()
+                };
+                source.changes && table.starts_mid_input()
+            }
+            OperatorSpec::Normalize(normalize) => normalize.ttl_ms.is_some(),
+            _ => false,
+        };
+        complete.push(!omits_rows && node.inputs.iter().all(|input| complete[*input]));
+    }
+    complete
 }
 
 fn feeds_only_state(dag: &Dag, id: usize) -> bool {

@@ -28,6 +28,7 @@ pub(crate) use rewrite::split_calls;
 
 use crate::bind::insert::BoundInsert;
 use crate::error::{self, PlanError, PlanErrorKind, Pos, Result};
+use crate::parse::statement::OnConflict;
 use crate::plan::nodes::join::{LogicalJoin, has_rewritten_join};
 use crate::settings;
 use crate::warning::PlanWarning;
@@ -65,6 +66,8 @@ struct Lowering<'a> {
     has_added_normalize: bool,
     /// [`late_filters::of`] the INSERT that is being lowered.
     late_filters: String,
+    /// Whether the job is from a release that ignored `ON CONFLICT DO ERROR`, and so must still be planned.
+    ignores_conflicts: bool,
     /// Whether the job runs in batch mode.
     is_batch: bool,
     /// Whether only the final rows of each updating operator go on.
@@ -150,6 +153,16 @@ pub(crate) fn lower(
         reads::collect_reads(&mut read, &plan, insert.pos)?;
         plans.push((BoundInsert { plan, ..insert }, late_filters));
     }
+    let plan_level = config
+        .get_optional(&options::PLAN_LEVEL)
+        .map_err(PlanError::config)?;
+    let ignores_conflicts = plan_level.is_some_and(|level| level < holdfast_common::features::LOSSES);
+    for (insert, _) in &plans {
+        if ignores_conflicts && insert.on_conflict == OnConflict::Error {
+            let text = "ON CONFLICT DO ERROR has no effect in this job: the last row of a key wins";
+            warnings.push(PlanWarning::new(insert.pos, text));
+        }
+    }
     let mut lowering = Lowering {
         rules,
         registry,
@@ -168,6 +181,7 @@ pub(crate) fn lower(
         path: SinkPath::ByValue,
         has_added_normalize: false,
         late_filters: String::new(),
+        ignores_conflicts,
         is_batch,
         emits_final_rows: false,
     };
@@ -190,7 +204,7 @@ pub(crate) fn lower(
     };
     forwarded_deletes::mark(&mut dag, takes_upserts, rules);
     let delete_keys = retractions::choose_rules(&mut dag, rules)?;
-    failed_rows::choose_rules(&mut dag, &delete_keys);
+    failed_rows::choose_rules(&mut dag, &delete_keys, registry);
     nodes::session_window::check_append_only(&dag)?;
     inline_calls::check(&dag)?;
     let settings = settings::job_settings(config);

@@ -46,7 +46,14 @@ impl Lowering<'_> {
             .registry
             .sink(&table.spec)
             .map_err(|error| table.invalid_sink(error))?;
-        let takes = connector.properties().changelog;
+        let descriptor = descriptor_of(self.registry, &table.spec);
+        let skipped_retractions = descriptor
+            .skipped_retractions
+            .filter(|(condition, _)| self.rules.append_only_sinks && condition.holds_for(&table.spec));
+        let (takes, append_only_advice) = match (connector.properties().changelog, skipped_retractions) {
+            (Changelog::Retract, Some((_, advice))) => (Changelog::Append, Some(advice)),
+            (takes, _) => (takes, descriptor.append_only_advice),
+        };
         let key = &connector
             .properties()
             .own_key
@@ -61,6 +68,15 @@ impl Lowering<'_> {
         }
         let upserts = takes == Changelog::Upsert && !key.is_empty();
         let rows_key = upsert_key(plan, self.key_context()).filter(|rows_key| rows_key.is(key));
+        let may_conflict = !key.is_empty() && rows_key.is_none();
+        if *on_conflict == OnConflict::Error && may_conflict && !self.ignores_conflicts {
+            let text = format!(
+                "ON CONFLICT DO ERROR is not supported if the query may give several rows for one key of the table '{}': write \
+                 DO DEDUPLICATE to keep the last row or DO NOTHING to keep the first, or group the rows by that key",
+                table.name
+            );
+            return Err(PlanError::new(*pos, text));
+        }
         let has_key = rows_key.clone().and_then(UpsertKey::unfiltered).is_some();
         let keeps_first = keeps_first && !has_key;
         let keeps_key = !keeps_first && rows_key.is_some();
@@ -87,7 +103,7 @@ impl Lowering<'_> {
         let mut upstream = self.flush_as(branches, &table.physical, *pos)?;
         let cause = self.dag.update_cause(&upstream.inputs);
         if let Some(cause) = cause.filter(|_| takes != Changelog::Retract && !upserts) {
-            return Err(rejection(self.registry, table, cause, *pos));
+            return Err(rejection(self.registry, table, append_only_advice, cause, *pos));
         }
         let changes = cause.is_some();
         let ttl_ms = self.exec_options.ttl_ms(None);
@@ -163,8 +179,14 @@ impl Lowering<'_> {
     }
 }
 
-fn rejection(registry: &dyn ConnectorRegistry, table: &CatalogTable, cause: &str, pos: Pos) -> PlanError {
-    let advice = match descriptor_of(registry, &table.spec).append_only_advice {
+fn rejection(
+    registry: &dyn ConnectorRegistry,
+    table: &CatalogTable,
+    advice: Option<&str>,
+    cause: &str,
+    pos: Pos,
+) -> PlanError {
+    let advice = match advice {
         Some(advice) => advice.to_owned(),
         None => format!(
             "write to {} with a PRIMARY KEY, or in the format 'debezium-json'",

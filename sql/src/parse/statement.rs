@@ -170,7 +170,7 @@ pub(crate) enum OnConflict {
     Deduplicate,
     /// The first one counts.
     Nothing,
-    /// Flink fails the job. Here the last one counts.
+    /// Flink fails the job. Here the query must rule them out.
     Error,
 }
 

@@ -14,7 +14,7 @@ use crate::parse::function::FunctionImplementation;
 use crate::parse::hints::Hints;
 use crate::parse::position::Locate;
 use crate::parse::script::parse;
-use crate::parse::statement::{Definition, OnConflict, Statement, StatementKind};
+use crate::parse::statement::{Definition, Statement, StatementKind};
 use crate::settings::SessionSettings;
 use crate::warning::PlanWarning;
 use holdfast_common::config::{backends, canonical_name};
@@ -290,15 +290,6 @@ impl ScriptAnalyzer {
                 self.keep(pos, &text);
             }
             StatementKind::Inserts(inserts) => {
-                if inserts
-                    .iter()
-                    .any(|insert| insert.on_conflict == OnConflict::Error)
-                {
-                    self.no_effect(
-                        "ON CONFLICT DO ERROR (the last row of a key wins)".to_owned(),
-                        pos,
-                    );
-                }
                 let job = BoundJob::of_inserts(&self.catalog, &self.settings, &inserts)?;
                 self.job(job, explained, &text, pos)?;
             }

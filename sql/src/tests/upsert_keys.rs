@@ -79,3 +79,23 @@ fn plan_nodes_and_operators_pass_the_key_on_alike() {
         assert_eq!(key_use(sink, query), expected, "INSERT INTO {sink} {query}");
     }
 }
+
+#[test]
+fn on_conflict_do_error_needs_a_query_without_conflicts() {
+    let plan = |query: &str, settings: &Configuration| {
+        let script = format!("{TABLES} INSERT INTO by_k {query} ON CONFLICT DO ERROR");
+        crate::plan(&script, settings, &FakeRegistry).map(drop)
+    };
+    let former_release = Configuration::from_pairs([("pipeline.plan-level", "5")]).unwrap();
+    for query in ["SELECT k, n FROM counts", "SELECT k, v FROM cdc WHERE v > 0"] {
+        plan(query, &Configuration::default()).unwrap();
+    }
+    for query in ["SELECT k, v FROM t", "SELECT n, k FROM counts"] {
+        let error = plan(query, &Configuration::default()).unwrap_err().to_string();
+        assert!(
+            error.contains("several rows for one key of the table 'by_k'"),
+            "{error}"
+        );
+        plan(query, &former_release).unwrap();
+    }
+}

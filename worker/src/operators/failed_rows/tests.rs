@@ -179,15 +179,19 @@ fn an_update_of_which_one_half_fails_leaves_the_good_rows() {
 #[test]
 fn state_stays_right_if_a_function_throws_for_only_one_of_a_row_and_its_retraction() {
     let changes = ["+I", "-D"].map(|kind| (0..30).map(move |k| format!("{kind} {k}, ")).collect::<String>());
-    let rest = "CREATE FUNCTION flaky AS 'test.Flaky'; SELECT k, COUNT(*), SUM(flaky(k)) FROM t GROUP BY k
-                UNION ALL SELECT -1, COUNT(*), SUM(flaky(k + 1)) FROM t";
-    let changes =
-        TestHarness::with_restores(&script("k BIGINT", &changes.concat(), rest), 0, &[HEAP]).unwrap();
-    let (letters, rows): (Vec<String>, Vec<String>) = changes
-        .into_iter()
-        .partition(|change| change.starts_with("+I t "));
-    assert!(!letters.is_empty() && !rows.is_empty());
-    assert_eq!(fold(&rows, None).unwrap(), [""; 0]);
+    for query in [
+        "SELECT k, COUNT(*), SUM(flaky(k)) FROM t GROUP BY k UNION ALL SELECT -1, COUNT(*), SUM(flaky(k + 1)) FROM t",
+        "SELECT k, flaky(k) FROM t",
+    ] {
+        let rest = format!("CREATE FUNCTION flaky AS 'test.Flaky'; {query}");
+        let changes =
+            TestHarness::with_restores(&script("k BIGINT", &changes.concat(), &rest), 0, &[HEAP]).unwrap();
+        let (letters, rows): (Vec<String>, Vec<String>) = changes
+            .into_iter()
+            .partition(|change| change.starts_with("+I t "));
+        assert!(!letters.is_empty() && !rows.is_empty());
+        assert_eq!(fold(&rows, None).unwrap(), [""; 0], "{query}");
+    }
 }
 
 #[test]
