@@ -11,6 +11,7 @@ use crate::operator::{
     AggregateFunction, AggregateSpec, BuiltInAggregation, OperatorSpec, OverFunction, OverWindowSpec,
 };
 use crate::resnapshot::SnapshotSupport;
+use crate::retractions::PartialImages;
 use holdfast_common::JobId;
 use holdfast_common::plan_rules::{PlanRelease, PlanRules};
 use std::collections::{BTreeMap, BTreeSet};
@@ -29,6 +30,8 @@ pub struct OutdatedState {
     pub misses_rule: bool,
     /// Expressions that have been corrected since may have computed the stored values.
     pub has_former_values: bool,
+    /// It may evaluate such an expression for a retraction, which blocks the job ([`crate::corrected_expressions`]).
+    pub guards_retractions: bool,
 }
 
 /// These rules, and all those that keep a retraction from missing its row.
@@ -122,7 +125,7 @@ impl TableSpec {
 
 impl JobGraph {
     /// The uids of the operators that satisfy `is_first`, and of all operators after them.
-    fn uids_from(&self, is_first: impl Fn(&OperatorNode) -> bool) -> BTreeSet<String> {
+    pub(crate) fn uids_from(&self, is_first: impl Fn(&OperatorNode) -> bool) -> BTreeSet<String> {
         let (mut uids, mut vertices) = (BTreeSet::new(), BTreeSet::new());
         // Vertices are in topological order.
         for vertex in &self.vertices {
@@ -139,7 +142,15 @@ impl JobGraph {
         uids
     }
 
-    /// Sets [`OperatorNode::outdated`]. `corrected` is the plan of the script [`with_retraction_rules`], if the job lacks one.
+    /// Whether the key of a retraction is enough for every source of this table.
+    fn tolerates_partial_images(&self, table: &str) -> bool {
+        self.sources()
+            .filter(|(_, source)| source.table.name == table)
+            .all(|(_, source)| source.table.partial_images == PartialImages::Harmless)
+    }
+
+    /// Sets [`OperatorNode::outdated`] and [`PartialImages::WrongInOutdatedPlan`].
+    /// `corrected` is the plan of the script [`with_retraction_rules`], if the job lacks one.
     /// [`Self::adopt`] marks the operators whose corrected expressions have changed their uids.
     pub fn mark_outdated_state(&mut self, corrected: Option<&Self>) {
         let without_rule = corrected.map_or_else(BTreeSet::new, |corrected| {
@@ -157,7 +168,14 @@ impl JobGraph {
             node.outdated = OutdatedState {
                 misses_rule: without_rule.contains(&node.uid),
                 has_former_values: with_former_values.contains(&node.uid),
+                guards_retractions: false,
             };
+            if let OperatorSpec::Source(source) = &mut node.spec
+                && source.table.partial_images == PartialImages::Wrong
+                && corrected.is_some_and(|corrected| corrected.tolerates_partial_images(&source.table.name))
+            {
+                source.table.partial_images = PartialImages::WrongInOutdatedPlan;
+            }
         }
     }
 

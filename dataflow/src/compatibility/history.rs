@@ -20,6 +20,9 @@ pub struct StateHistory {
     /// An update or a restore has kept state that has [`crate::outdated_state::OutdatedState::has_former_values`].
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub has_former_values: bool,
+    /// An update or a restore has left it without some rows: [`super::StateMapping::leaves_rows_missing`].
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub misses_rows: bool,
 }
 
 /// What was last changed at the returned time or before has expired by a TTL. See [`StateHistory::ttl_from_ms`].

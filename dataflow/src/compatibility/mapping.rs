@@ -2,6 +2,7 @@
 
 use super::values::digest;
 use super::{ColumnType, SourceEdits, StatePart, UpdateHistory};
+use crate::graph::{JobGraph, OperatorNode};
 use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -75,6 +76,9 @@ pub struct OperatorMapping {
     /// The state has [`crate::outdated_state::OutdatedState::has_former_values`].
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub has_former_values: bool,
+    /// It starts empty, and its backfill has all rows.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub is_rebuilt: bool,
 }
 
 /// How an operator reads the state that its counterpart had later than the restored checkpoint.
@@ -168,7 +172,31 @@ impl PartsMapping {
     }
 }
 
+impl OperatorMapping {
+    /// Whether a stateful operator has not seen all rows that its input may retract. A source may then skip or repeat changes.
+    fn omits_rows(&self) -> bool {
+        let starts_empty = self.from.is_none() || self.recomputes.is_some();
+        let adds_part = self.layout.iter().any(|input| input.from.contains(&None));
+        let was_expiring = self.former_ttl_ms.iter().any(Option::is_some);
+        !self.is_rebuilt && (starts_empty || adds_part || was_expiring || !self.source_edits.is_empty())
+    }
+}
+
 impl StateMapping {
+    /// Whether an operator may get retractions of rows that it does not have, because of what this mapping does to it or to one
+    /// upstream. The report has shown that to the user.
+    #[must_use]
+    pub fn leaves_rows_missing(&self, graph: &JobGraph, node: &OperatorNode) -> bool {
+        let omits_rows = |node: &OperatorNode| {
+            node.spec.is_stateful()
+                && self
+                    .operators
+                    .get(&node.uid)
+                    .is_none_or(OperatorMapping::omits_rows)
+        };
+        graph.takes_changes(node) && graph.uids_from(omits_rows).contains(&node.uid)
+    }
+
     /// The uid under which the new plan commits what the checkpoint lists under this one, if it has that sink or
     /// dead-letter table.
     #[must_use]

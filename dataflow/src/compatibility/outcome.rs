@@ -98,8 +98,12 @@ fn mapping(matcher: &Matcher<'_>, index: usize, decision: &OperatorDecision) -> 
     let retracts = branches(matcher, index, |requests| &requests.retractions);
     let takes_state =
         matches!(spec, OperatorSpec::Sink(_)) || decision.start == StartState::Kept || !retracts.is_empty();
+    let is_rebuilt = decision.start == StartState::Filled && decision.is_exact;
     let Some(stored) = decision.stored.filter(|_| takes_state) else {
-        return OperatorMapping::default();
+        return OperatorMapping {
+            is_rebuilt,
+            ..OperatorMapping::default()
+        };
     };
     let retracts_all = matcher.decisions.values().any(|other| {
         other.requests.retracts_all
@@ -118,6 +122,7 @@ fn mapping(matcher: &Matcher<'_>, index: usize, decision: &OperatorDecision) -> 
             false => Recomputation::DeletesStale,
         }),
         former_ranks: decision.former_ranks,
+        is_rebuilt,
         has_former_values: decision.start == StartState::Kept
             && matcher.plan.nodes[index].operator.table().is_none()
             && matcher.stored.operators[stored].has_former_values,

@@ -1,6 +1,6 @@
 //! The restore of state that is older than the sinks' tables. An append sink gets rows twice, which is a loss. An upsert sink may
 //! hold values that the script would never overwrite, so it is backfilled where the state has all its rows. Its later keys
-//! are deleted, or else reported.
+//! are deleted. Keys that stay are a loss too.
 
 use super::backfill::holds_results;
 use super::later_keys::{NOT_HELD, delete_later_keys};
@@ -228,10 +228,10 @@ pub fn rewind(comparison: &mut Comparison, planned: &JobGraph, later: &BTreeMap<
             continue;
         };
         let failure = undeleted.get(&node.uid).copied();
-        if let Some(reason) = failure
+        let why_keys_stay = failure
             .or(output.keys.unknown.as_deref())
-            .filter(|_| is_keyed(node))
-        {
+            .filter(|_| is_keyed(node));
+        if let Some(reason) = why_keys_stay {
             let warning = kept_keys(spec, reason);
             let own = comparison.mapping.operators.entry(node.uid.clone()).or_default();
             own.kept_keys = Some(warning.clone());
@@ -253,21 +253,19 @@ pub fn rewind(comparison: &mut Comparison, planned: &JobGraph, later: &BTreeMap<
             (true, false) => NOT_REPAIRED,
         };
         let verb = if output.is_certain { "has" } else { "may have" };
-        entry.is_loss |= output.is_certain && !takes_upserts;
+        entry.is_loss |= output.is_certain && (!takes_upserts || why_keys_stay.is_some());
         entry.append_note(&format!(
             "job {} {verb} written to its table since this state: {consequence}",
             output.job
         ));
+        if let Some(reason) = why_keys_stay.filter(|_| output.is_certain) {
+            entry.append_note(&format!("the table may keep keys, because {reason}"));
+        }
     }
 }
 
 /// [`rewind`] for all upsert sinks of a job, which has written to them itself. False if it has none.
-fn rewind_own_output(comparison: &mut Comparison, planned: &JobGraph, job: JobId, keys: LaterKeys) -> bool {
-    let output = LaterOutput {
-        job,
-        is_certain: false,
-        keys,
-    };
+fn rewind_own_output(comparison: &mut Comparison, planned: &JobGraph, output: &LaterOutput) -> bool {
     let sinks = operators(planned).filter(|node| is_keyed(node));
     let later: BTreeMap<String, LaterOutput> = sinks.map(|node| (node.uid.clone(), output.clone())).collect();
     rewind(comparison, planned, &later);
@@ -276,10 +274,16 @@ fn rewind_own_output(comparison: &mut Comparison, planned: &JobGraph, job: JobId
 
 /// Adds to an update what the restore under `pending` has left to do, because the job has completed no checkpoint since.
 pub fn rewind_again(comparison: &mut Comparison, planned: &JobGraph, job: JobId, pending: &StateMapping) {
-    let mut operators = pending.operators.values();
-    if operators.any(|own| own.later.is_some() || own.kept_keys.is_some()) {
-        let keys = LaterKeys::unknown("the job was updated before the first checkpoint after its restore");
-        rewind_own_output(comparison, planned, job, keys);
+    let deletes_keys = pending.operators.values().any(|own| own.later.is_some());
+    let keeps_keys = pending.operators.values().any(|own| own.kept_keys.is_some());
+    if deletes_keys || keeps_keys {
+        let output = LaterOutput {
+            job,
+            // The user has accepted the keys that the restore keeps.
+            is_certain: !keeps_keys,
+            keys: LaterKeys::unknown("the job was updated before the first checkpoint after its restore"),
+        };
+        rewind_own_output(comparison, planned, &output);
     }
 }
 
@@ -309,7 +313,12 @@ pub fn on_fallback(
         },
         None => LaterKeys::unknown("the checkpoint that the job skips cannot be read"),
     };
-    match rewind_own_output(&mut comparison, planned, job, keys) {
+    let output = LaterOutput {
+        job,
+        is_certain: false,
+        keys,
+    };
+    match rewind_own_output(&mut comparison, planned, &output) {
         true => Some(comparison.mapping),
         false => mapping,
     }

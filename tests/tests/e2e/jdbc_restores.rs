@@ -102,7 +102,7 @@ impl SummedTable {
 
 #[test]
 #[ignore = "needs PostgreSQL"]
-fn jdbc_restore_deletes_later_keys_or_warns() -> Result<()> {
+fn jdbc_restore_deletes_later_keys_or_is_refused() -> Result<()> {
     let mut totals = SummedTable::start("jdbc-restore")?;
     let before = totals.location("savepoint sums")?;
     totals.read_wrong_file()?;
@@ -127,7 +127,18 @@ fn jdbc_restore_deletes_later_keys_or_warns() -> Result<()> {
     totals.read_wrong_file()?;
     totals.cli("cancel sums", 0)?;
     totals.wait_told("CANCELED")?;
-    let report = totals.cli(&format!("run -d job.sql -s {before}"), 0)?;
+    let refused = totals
+        .cluster
+        .cli(&["run", "-d", "job.sql", "-s", &before])?
+        .to_string();
+    ensure!(
+        refused.contains(WARNING) && refused.contains("allow that with"),
+        "{refused}"
+    );
+    let report = totals.cli(
+        &format!("run -d job.sql -s {before} --allow-non-restored-state"),
+        0,
+    )?;
     ensure!(
         report.contains(WARNING) && report.contains("may differ from the last checkpoint"),
         "{report}"

@@ -11,6 +11,7 @@ use crate::state::table::StateValue;
 use crate::state::table::later::LaterTable;
 use arrow::datatypes::SchemaRef;
 use holdfast_dataflow::compatibility::{LaterMapping, StateHistory};
+use holdfast_dataflow::loss::Loss;
 use holdfast_dataflow::rows::{RowBatch, RowKind};
 use holdfast_dataflow::warnings::{KEPT_KEYS, Warnings};
 use std::fmt::Display;
@@ -30,39 +31,48 @@ pub struct LaterState {
     pub loss: LaterStateLoss,
 }
 
-/// Warns that later state is lost. The job runs without it, so that is no failure.
+/// Reports that later state is lost.
 pub struct LaterStateLoss {
     /// Reads the state's objects, and no others.
     pub reader: Option<Arc<dyn ObjectReader>>,
     /// How messages name the operator.
     pub label: String,
+    /// Where the state was, if the report of a restore has promised to delete its keys. The user has accepted that a fallback
+    /// keeps keys.
+    pub promised_url: Option<String>,
     /// Those of the operator's task.
     pub warnings: Arc<Warnings>,
 }
 
 impl LaterStateLoss {
-    /// Warns, with this cause.
-    pub fn report(&self, cause: &dyn Display) {
-        self.warnings.report(KEPT_KEYS, 1, || {
-            format!(
-                "{} cannot read the state that the job had later; delete the keys that the job does not write again from its \
-                 table: {cause}",
-                self.label
-            )
-        });
-    }
-
-    /// Warns of missing or corrupt state, and returns `None` then.
+    /// Reports it with this cause.
     ///
     /// # Errors
-    /// Any other error, such as an outage, after which the next attempt reads the state again.
-    pub fn tolerate<T>(&self, read: Result<T, StateError>) -> Result<Option<T>, StateError> {
+    /// If no user has accepted that the keys stay.
+    pub fn report(&self, cause: &dyn Display) -> Result<(), OperatorError> {
+        let message = format!(
+            "{} cannot read the state that the job had later; delete the keys that the job does not write again from its \
+             table: {cause}",
+            self.label
+        );
+        let Some(url) = &self.promised_url else {
+            self.warnings.report(KEPT_KEYS, 1, || message);
+            return Ok(());
+        };
+        let loss = Loss::new(KEPT_KEYS, url, message);
+        self.warnings
+            .block_unless_accepted(&loss)
+            .map_err(OperatorError::loss)
+    }
+
+    /// Reports missing or corrupt state, and returns `None` then.
+    ///
+    /// # Errors
+    /// As [`Self::report`]. Any other error too, such as an outage, after which the next attempt reads the state again.
+    pub fn tolerate<T>(&self, read: Result<T, StateError>) -> Result<Option<T>, OperatorError> {
         match read {
-            Err(error) if self.is_loss(&error) => {
-                self.report(&error);
-                Ok(None)
-            }
-            read => read.map(Some),
+            Err(error) if self.is_loss(&error) => self.report(&error).map(|()| None),
+            read => Ok(Some(read?)),
         }
     }
 

@@ -10,6 +10,7 @@ use holdfast_common::JobId;
 use holdfast_dataflow::connector::{ConnectorError, ConnectorRegistry, SinkContext};
 use holdfast_dataflow::expr::RuntimeContext;
 use holdfast_dataflow::graph::TableSpec;
+use holdfast_dataflow::loss::Loss;
 use holdfast_dataflow::operator as specs;
 use holdfast_dataflow::operator::OperatorSpec;
 use holdfast_dataflow::retractions::RetractionRule;
@@ -29,6 +30,8 @@ pub struct OperatorContext<'a> {
     pub retractions: &'a RetractionRule,
     /// Its job, if that blocks at a retraction which finds no row ([`holdfast_dataflow::outdated_state`]).
     pub blocked_job: Option<JobId>,
+    /// The loss that such a retraction is otherwise, if nothing explains it ([`holdfast_dataflow::unknown_retractions`]).
+    pub unknown_retraction_loss: Option<Loss>,
     /// See [`holdfast_dataflow::outdated_state::OutdatedState::has_former_values`].
     pub has_former_values: bool,
     /// Takes the rows on which it fails, if they become dead letters.
@@ -92,7 +95,14 @@ impl OperatorContext<'_> {
 
     /// Reports retractions of rows that the operator's state does not hold.
     pub(super) fn unknown_retractions(&self, has_ttl: bool) -> UnknownRetractions {
-        UnknownRetractions::new(self.warnings.clone(), &self.label, has_ttl, self.blocked_job)
+        let loss = self.unknown_retraction_loss.clone();
+        UnknownRetractions::new(
+            self.warnings.clone(),
+            &self.label,
+            has_ttl,
+            self.blocked_job,
+            loss,
+        )
     }
 }
 

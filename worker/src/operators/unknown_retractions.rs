@@ -1,9 +1,9 @@
-//! Reports retractions of rows that an operator's state does not hold. The operator ignores them, because it retracts only
-//! what it has emitted; its result may then be stale, so `holdfast job` shows their number. An operator with outdated state
-//! fails instead.
+//! Retractions of rows that an operator's state does not hold. The operator ignores them, because it retracts only what it has
+//! emitted. They are counted if the script or an update explains them. Otherwise the result is wrong, and the job blocks.
 
 use super::{OperatorError, OperatorFailure};
 use holdfast_common::JobId;
+use holdfast_dataflow::loss::Loss;
 use holdfast_dataflow::warnings::Warnings;
 use std::sync::Arc;
 
@@ -14,17 +14,26 @@ pub struct UnknownRetractions {
     has_ttl: bool,
     /// See [`super::OperatorContext::blocked_job`].
     blocked_job: Option<JobId>,
+    /// See [`super::OperatorContext::unknown_retraction_loss`]. `None` once it has been met and accepted.
+    loss: Option<Loss>,
     unreported: u64,
 }
 
 impl UnknownRetractions {
     /// For the operator with this label. `has_ttl`: whether its state expires.
-    pub fn new(warnings: Arc<Warnings>, operator: &str, has_ttl: bool, blocked_job: Option<JobId>) -> Self {
+    pub fn new(
+        warnings: Arc<Warnings>,
+        operator: &str,
+        has_ttl: bool,
+        blocked_job: Option<JobId>,
+        loss: Option<Loss>,
+    ) -> Self {
         Self {
             warnings,
             what: format!("retractions of rows that are not in the state of {operator}"),
             has_ttl,
             blocked_job,
+            loss,
             unreported: 0,
         }
     }
@@ -40,6 +49,12 @@ impl UnknownRetractions {
         }
         if let Some(job) = self.blocked_job {
             return Err(OperatorFailure::OutdatedState(job).into());
+        }
+        if let Some(loss) = &self.loss {
+            self.warnings
+                .block_unless_accepted(loss)
+                .map_err(OperatorError::loss)?;
+            self.loss = None;
         }
         let expired = if self.has_ttl {
             "the row's state has expired (raise table.exec.state.ttl), "

@@ -72,11 +72,17 @@ impl Example {
     }
 
     /// Sets the clock ahead or back. A task that fails at that is restored from a checkpoint just before, as `restarts` expects.
+    /// The loss of that restore is accepted.
     pub fn step_clock(&mut self, seconds: i64, restarts: bool) -> String {
         or_panic(self.job.checkpoint());
         self.job.step_clock(seconds * 1000);
         assert_eq!(self.job.rest().is_err(), restarts);
         if restarts {
+            let blocked = self.job.start(1, self.backend).err();
+            or_panic(
+                self.job
+                    .accept(&blocked.unwrap_or_else(|| "the restore goes on".into())),
+            );
             or_panic(self.job.start(1, self.backend));
         }
         self.take_changes()

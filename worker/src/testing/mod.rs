@@ -28,7 +28,8 @@ use crate::state::table::ChunkSizes;
 use functions::{TestFunctions, resolve_functions};
 use holdfast_common::clock::{Clock, Random};
 use holdfast_common::config::Configuration;
-use holdfast_common::config::options::CHECKPOINT_INLINE;
+use holdfast_common::config::options::{CHECKPOINT_INLINE, PLAN_LEVEL};
+use holdfast_common::features::FEATURE_LEVEL;
 use holdfast_common::keygroup::key_hash;
 use holdfast_common::loss::LossId;
 use holdfast_common::{CheckpointId, VertexId};
@@ -156,6 +157,21 @@ impl TestHarness {
         }
     }
 
+    /// Makes it a job of this release, which blocks at a retraction that nothing explains.
+    pub fn record_plan_level(&mut self) -> Result<(), HarnessError> {
+        Ok(self
+            .settings
+            .set(PLAN_LEVEL.info.key, &FEATURE_LEVEL.to_string())
+            .map(drop)?)
+    }
+
+    /// Accepts the loss that an error names, for the next attempts.
+    pub fn accept(&mut self, error: &HarnessError) -> Result<(), HarnessError> {
+        let loss = LossId::named_in(&error.to_string()).ok_or_else(|| format!("no loss: {error}"))?;
+        self.accepted_losses.insert(loss);
+        Ok(())
+    }
+
     /// A number below `end`.
     pub fn below(&self, end: usize) -> usize {
         (self.random.next_u64() % end as u64) as usize
@@ -207,6 +223,7 @@ impl TestHarness {
         let registry = TestConnectors(self.tables.clone());
         let script = resolve_functions(&self.script, &registry)?;
         let mut graph = holdfast_sql::plan(&script, &base, &registry)?;
+        graph.guard_corrected_expressions(&self.history.corrected_uids());
         // A setting of the worker, which a plan leaves out.
         let inline_bytes_max = base.get(&CHECKPOINT_INLINE)?.0.to_string();
         graph
@@ -363,6 +380,7 @@ impl TestHarness {
         backends: &[TestBackend],
     ) -> Result<Vec<String>, HarnessError> {
         let mut job = Self::new(script, seed);
+        job.record_plan_level()?;
         for attempt in 0..4 {
             let (parallelism, backend) = (
                 1 + (seed as usize + attempt) % 3,

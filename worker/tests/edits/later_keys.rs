@@ -3,13 +3,13 @@
 use crate::{TABLES, feed, restart, started};
 use holdfast_common::JobId;
 use holdfast_dataflow::compatibility::{
-    Comparison, JobDescription, LaterKeys, LaterOutput, ReplacedState, StateMapping, StateReport, compare,
-    on_fallback, rewind, rewind_again, shared_sinks,
+    Comparison, JobDescription, LaterKeys, LaterOutput, ReplacedLocation, ReplacedState, StateMapping,
+    StateReport, compare, on_fallback, rewind, rewind_again, shared_sinks,
 };
 use holdfast_dataflow::graph::JobGraph;
 use holdfast_dataflow::warnings::KEPT_KEYS;
 use holdfast_worker::testing::tables::fold;
-use holdfast_worker::testing::{TestHarness, TestSavepoint};
+use holdfast_worker::testing::{TestBackend, TestHarness, TestSavepoint};
 use std::sync::Arc;
 
 /// Each table has the key `(k, n)`.
@@ -136,6 +136,21 @@ impl StoppedJob {
         self.restore_by(script, |stored, planned| rewound(stored, planned, keys))
     }
 
+    /// As [`Self::restore`] of a job whose last state is at a location, and is lost.
+    fn restore_past_loss(&mut self, script: &str) {
+        let mut keys = keys_in(&self.last);
+        keys.state.as_mut().unwrap().location = Some(ReplacedLocation::default());
+        let comparison = |stored: &JobDescription, planned: &JobGraph| rewound(stored, planned, keys);
+        let script = format!("{TABLES}{script}");
+        self.job
+            .restore(&self.savepoint, Some(&self.last), &script, comparison)
+            .unwrap();
+        let started = self.job.start(2, TestBackend::Named("hashmap"));
+        let error = started.and_then(|()| self.job.rest()).unwrap_err();
+        self.job.accept(&error).unwrap();
+        restart(&mut self.job);
+    }
+
     fn table(&mut self) -> Vec<String> {
         table(&mut self.job, &mut self.written)
     }
@@ -155,6 +170,10 @@ fn is_exact_after_restore(first: &str, second: &str, third: &str) {
         let mut stopped = StoppedJob::new(&script(first), &script(second), seed);
         let report = stopped.restore(&script(third));
         assert_eq!(report.warnings, [""; 0], "{case}");
+        assert!(
+            !report.refusal(false).unwrap_or_default().contains("keep keys"),
+            "{case}"
+        );
         for _ in 0..seed % 3 {
             (0..stopped.job.below(12)).for_each(|_| stopped.job.step().unwrap());
             restart(&mut stopped.job);
@@ -285,7 +304,7 @@ fn each_table_of_a_shared_operator_loses_its_own_later_keys() {
 }
 
 #[test]
-fn keys_that_cannot_be_deleted_are_reported_in_the_report_and_at_the_job() {
+fn keys_that_cannot_be_deleted_are_a_loss_in_the_report_and_a_warning_at_the_job() {
     let expiring = format!("SET 'table.exec.state.ttl' = '1 h'; {}", script(SUMS));
     let twice = format!("{SUMS}; INSERT INTO p SELECT k, b + 10, MAX(a) FROM t GROUP BY k, b");
     let copies = script("SELECT a, b, k FROM t");
@@ -298,6 +317,7 @@ fn keys_that_cannot_be_deleted_are_reported_in_the_report_and_at_the_job() {
         let mut stopped = StoppedJob::new(first, second, 1);
         let report = stopped.restore(first);
         assert!(report.warnings.concat().contains(reason), "{report:?}");
+        assert!(report.refusal(false).unwrap().contains(reason) && report.refusal(true).is_none());
         let restored = stopped.written.len();
         stopped.table();
         assert!(
@@ -315,10 +335,10 @@ fn keys_that_cannot_be_deleted_are_reported_in_the_report_and_at_the_job() {
 }
 
 #[test]
-fn later_state_that_is_lost_gives_a_warning_and_no_failure() {
+fn later_state_that_is_lost_blocks_the_job_until_that_is_accepted() {
     let mut stopped = StoppedJob::new(&script(SUMS), &script(SUMS), 1);
     stopped.last.state.vertices.clear();
-    stopped.restore(&script(SUMS));
+    stopped.restore_past_loss(&script(SUMS));
     stopped.table();
     assert!(
         stopped.warning().contains("missing or corrupt"),
@@ -338,7 +358,7 @@ fn later_state_that_is_lost_gives_a_warning_and_no_failure() {
         objects.for_each(|object| object.path.push_str("-lost"));
         operator.keyed.iter_mut().for_each(|chunk| chunk.data.truncate(2));
     }
-    stopped.restore(&script(SUMS));
+    stopped.restore_past_loss(&script(SUMS));
     let table = stopped.table();
     assert!(
         stopped.warning().contains("cannot read the state"),
@@ -382,6 +402,26 @@ fn a_warning_outlives_an_early_update() {
     let mut update = compare(&stored, &planned, false);
     rewind_again(&mut update, &planned, JobId(7), &restore.mapping);
     assert!(warns(&update.mapping));
+    assert_eq!(
+        update.report.refusal(false),
+        None,
+        "the restore's loss was accepted"
+    );
+
+    let state = Some(ReplacedState {
+        description: Arc::new(stored.clone()),
+        location: None,
+    });
+    let deleting = rewound(&stored, &planned, LaterKeys { state, unknown: None });
+    let mut update = compare(&stored, &planned, false);
+    rewind_again(&mut update, &planned, JobId(7), &deleting.mapping);
+    assert!(
+        update
+            .report
+            .refusal(false)
+            .unwrap()
+            .contains("before the first checkpoint")
+    );
 }
 
 #[test]

@@ -5,6 +5,7 @@ mod aggregates;
 mod event_time;
 mod expiry;
 mod harmless;
+mod corrected_expressions;
 mod later_keys;
 mod losses;
 mod patterns;
@@ -16,6 +17,7 @@ mod sequences;
 mod sources;
 mod table;
 mod table_options;
+mod unknown_retractions;
 mod user_aggregates;
 mod user_code;
 
@@ -45,6 +47,7 @@ fn started(script: &str, seed: u64) -> TestHarness {
     job.settings
         .set("execution.checkpointing.data-inline-threshold", threshold)
         .unwrap();
+    job.record_plan_level().unwrap();
     restart(&mut job);
     job
 }

@@ -30,9 +30,9 @@ fn without(rule: PlanRule) -> PlanRules {
     PlanRules::ALL.with(rule, false)
 }
 
-fn set_rules(job: &mut TestHarness, rules: PlanRules) {
+fn set_rules(job: &mut TestHarness, rules: PlanRules, cluster_level: u32) {
     let mut settings = BTreeMap::new();
-    rules.store(&mut settings, FEATURE_LEVEL).unwrap();
+    rules.store(&mut settings, cluster_level).unwrap();
     for (key, default) in PLAN_RULE_KEYS.into_iter().zip(["", "true", ""]) {
         let value = settings.get(key).map_or(default, String::as_str);
         job.settings.set(key, value).unwrap();
@@ -41,13 +41,13 @@ fn set_rules(job: &mut TestHarness, rules: PlanRules) {
 
 fn plan(rules: PlanRules, query: &str) -> JobGraph {
     let mut job = TestHarness::new("", 0);
-    set_rules(&mut job, rules);
+    set_rules(&mut job, rules, FEATURE_LEVEL);
     job.plan(&script(query)).unwrap()
 }
 
 fn started(rules: PlanRules, query: &str) -> TestHarness {
     let mut job = TestHarness::new(&script(query), 0);
-    set_rules(&mut job, rules);
+    set_rules(&mut job, rules, FEATURE_LEVEL);
     restart(&mut job);
     job
 }
@@ -91,7 +91,7 @@ fn reset(job: &mut TestHarness, former: &JobGraph, query: &str) -> String {
         resets_state: true,
         ..CompareOptions::default()
     };
-    set_rules(job, PlanRules::ALL);
+    set_rules(job, PlanRules::ALL, FEATURE_LEVEL);
     let stored = JobDescription::of(former);
     let report = job.update_by(&script(query), |_, planned| {
         compare_with(&stored, planned, false, &options)
@@ -232,13 +232,15 @@ fn other_unknown_retractions_are_counted() {
         ROWS('', 'fed' = 'retract', 'changelog' = 'retract', 'scan.startup.mode' = 'latest-offset');
         INSERT INTO o SELECT k, COUNT(*) FROM late GROUP BY k";
     for (rules, query, rows) in [
-        (PlanRules::ALL, keyless, "r: -D 1 1 1"),
+        (PlanRules::of_new_job(LEVEL_MIN), keyless, "r: -D 1 1 1"),
         // No missing rule would change this plan.
         (PlanRules::NONE, keyless, "r: -D 1 1 1"),
         (PlanRules::NONE, &expiring, "keyed: -D 1 7"),
         (PlanRules::NONE, from_middle, "late: -D 1 7"),
     ] {
-        let mut job = started(rules, query);
+        let mut job = TestHarness::new(&script(query), 0);
+        set_rules(&mut job, rules, LEVEL_MIN);
+        restart(&mut job);
         assert_eq!(output(&mut job, rows), "", "{query}");
         assert_eq!(unknown_retractions(&job), 1, "{query}");
     }

@@ -23,10 +23,12 @@ use holdfast_common::limits::HELD_CHANGES_INTERVAL;
 use holdfast_common::plan_rules::PlanRelease;
 use holdfast_dataflow::compatibility::{OperatorMapping, StateHistory, StateMapping};
 use holdfast_dataflow::connector::{SinkContext, SourceContext, SourceReader, SplitState};
+use holdfast_dataflow::corrected_expressions::corrected_retraction_loss;
 use holdfast_dataflow::expr::CurrentWatermark;
 use holdfast_dataflow::graph::{OperatorNode, Vertex};
+use holdfast_dataflow::loss::Loss;
 use holdfast_dataflow::operator::{OperatorSpec, SourceSpec};
-use holdfast_dataflow::outdated_state::{OutdatedState, has_rounded_sums, rounded_sums_loss};
+use holdfast_dataflow::outdated_state::{has_rounded_sums, rounded_sums_loss};
 use holdfast_dataflow::rejection::Rejections;
 use holdfast_dataflow::resnapshot::{SnapshotSupport, TruncateContext, WrittenRows};
 use holdfast_dataflow::takeover::{MidInputStart, RequiredHistory, TakeoverRole};
@@ -70,12 +72,22 @@ impl TaskBuilder<'_> {
                 ..InheritedState::default()
             });
         }
+        let misses_rows = (self.state_mapping())
+            .is_some_and(|mapping| mapping.leaves_rows_missing(&self.deployment.graph, node));
         let Some(state) = state.filter(|_| edit.from.is_some()) else {
-            return Ok(InheritedState::default());
+            return Ok(InheritedState {
+                history: Arc::new(StateHistory {
+                    misses_rows,
+                    ..StateHistory::default()
+                }),
+                ..InheritedState::default()
+            });
         };
+        let mut history = state.history(&node.uid, &edit)?;
+        history.misses_rows |= misses_rows;
         Ok(InheritedState {
             state: Some(state),
-            history: Arc::new(state.history(&node.uid, &edit)?),
+            history: Arc::new(history),
             edit: Arc::new(edit),
         })
     }
@@ -286,7 +298,10 @@ impl TaskBuilder<'_> {
         }
         let (subtask, groups) = (cell.id.subtask, self.deployment.graph.max_parallelism);
         let range = range_of(subtask, groups, vertex.parallelism);
-        let memory = self.env.memory.operator(&node.uid, subtask).unwrap_or_default();
+        let memory = self.env.memory.operator(&node.uid, subtask);
+        let memory = memory
+            .or_else(|| self.env.memory.sink(&node.uid, subtask))
+            .unwrap_or_default();
         let formerly_reached = match inherited
             .state
             .filter(|_| inherited.edit.resets_watermarks && node.spec.is_stateful())
@@ -314,14 +329,21 @@ impl TaskBuilder<'_> {
             memory,
             ..self.backend.clone()
         };
+        let has_former_values = node.outdated.has_former_values || inherited.history.has_former_values;
+        // The acceptance of the job's loss covers the retractions that then miss their rows.
+        let may_miss_rows = has_former_values
+            && (cell.counters.warnings).has_accepted(&corrected_retraction_loss(self.deployment.job));
+        let is_outdated = node.outdated.misses_rule || has_former_values && !may_miss_rows;
         let context = OperatorContext {
             inputs,
             output: &node.schema,
             retractions: &node.retractions,
-            has_former_values: node.outdated.has_former_values || inherited.history.has_former_values,
-            blocked_job: self
-                .blocks_at_unknown_retraction(node, &inherited.history)
+            has_former_values,
+            blocked_job: (is_outdated && !self.expects_missing_rows(node, &inherited.history))
                 .then_some(self.deployment.job),
+            unknown_retraction_loss: (self.deployment.graph)
+                .unknown_retraction_loss(node, &inherited.history)
+                .filter(|_| !may_miss_rows),
             failed_rows: rejections.failed_rows(&node.uid),
             backend: &backend,
             later: self.later_state(node, cell, &backend)?,
@@ -369,32 +391,36 @@ impl TaskBuilder<'_> {
                 },
             };
             if matches!(operator.properties().processing_time, ProcessingTime::Stored(_)) {
-                self.rewind_processing_time(&mut restored, cell);
+                self.rewind_processing_time(&mut restored, cell)?;
             }
             operator.restore(restored).map_err(EngineError::Restore)?;
         }
         Ok((operator, watermark))
     }
 
-    /// Whether an operator's state is outdated, and nothing that the script asks for would explain a missing row.
-    fn blocks_at_unknown_retraction(&self, node: &OperatorNode, history: &StateHistory) -> bool {
-        let is_outdated = node.outdated != OutdatedState::default() || history.has_former_values;
-        is_outdated
-            && history.expired_ms.iter().all(Option::is_none)
-            && !self.deployment.graph.expects_unknown_retractions(node)
+    /// Whether something that the script asks for would explain a row that is missing from an operator's state.
+    fn expects_missing_rows(&self, node: &OperatorNode, history: &StateHistory) -> bool {
+        history.expired_ms.iter().any(Option::is_some)
+            || self.deployment.graph.expects_unknown_retractions(node)
     }
 
-    fn rewind_processing_time(&self, restored: &mut RestoredState<'_>, cell: &TaskCell) {
+    fn rewind_processing_time(
+        &self,
+        restored: &mut RestoredState<'_>,
+        cell: &TaskCell,
+    ) -> Result<(), EngineError> {
         let stored = restored.reached.values_mut().chain([&mut restored.watermark_ms]);
-        if let Some(ahead_ms) = processing_time::rewind(stored, self.env.clock.now_ms()) {
-            let what = "restores whose processing time was ahead of the clock";
-            cell.counters.warnings.report(what, 1, || {
-                format!(
-                    "it goes back by {} s; windows of that period can fire again, and those that were open fire when the \
-                     clock reaches them",
-                    ahead_ms / 1000
-                )
-            });
-        }
+        let Some(ahead_ms) = processing_time::rewind(stored, self.env.clock.now_ms()) else {
+            return Ok(());
+        };
+        let message = format!(
+            "the processing time of checkpoint {} is {} s ahead of the clock. If the job goes on, windows of that period can \
+             fire again with other rows, and those that were open fire when the clock reaches them. Check the clocks first",
+            restored.checkpoint,
+            ahead_ms / 1000
+        );
+        let kind = "restores whose processing time was ahead of the clock";
+        let loss = Loss::new(kind, &restored.checkpoint.to_string(), message);
+        Ok(cell.counters.warnings.block_unless_accepted(&loss)?)
     }
 }

@@ -18,7 +18,7 @@ impl TaskBuilder<'_> {
         self.state_mapping()?.operators.get(uid)?.later.as_ref()
     }
 
-    /// `None` if the operator reads none. State that is lost gives a warning.
+    /// `None` if the operator reads none. So it is after an accepted loss of that state.
     pub(super) fn later_state(
         &self,
         node: &OperatorNode,
@@ -34,11 +34,13 @@ impl TaskBuilder<'_> {
         let loss = LaterStateLoss {
             reader: objects.map(|objects| objects as Arc<dyn ObjectReader>),
             label: operator_label(&node.name, &node.lines),
+            promised_url: mapping.location.as_ref().map(|location| location.url.clone()),
             warnings: cell.counters.warnings.clone(),
         };
         let state = later.and_then(|later| Some(VertexState::of(later, later.vertices.values().next()?)));
         let Some(state) = state else {
-            loss.report(&"it is missing or corrupt");
+            loss.report(&"it is missing or corrupt")
+                .map_err(EngineError::Restore)?;
             return Ok(None);
         };
         let edit = OperatorMapping {
@@ -61,7 +63,7 @@ impl TaskBuilder<'_> {
             reached: BTreeMap::new(),
         };
         let table = loss.tolerate(LaterTable::open(backend, &history, stored));
-        let table = table.map_err(|error| EngineError::Restore(error.into()))?;
+        let table = table.map_err(EngineError::Restore)?;
         Ok(table.map(|table| LaterState {
             table,
             mapping: mapping.clone(),

@@ -206,6 +206,7 @@ fn is_right(case: &Case, report: &StateReport, written: &Written<'_>) -> bool {
 fn run(case: &Case, seed: u64) -> Result<Option<StateReport>, HarnessError> {
     let (old, new) = (case.old.sql(false), case.new.sql(true));
     let mut job = TestHarness::new(&old, seed);
+    job.record_plan_level()?;
     let report = compare(&JobDescription::of(&job.plan(&old)?), &job.plan(&new)?, false).report;
     if report.refusal(false).is_some() {
         return Ok(None);

@@ -62,6 +62,7 @@ fn half(rows: &[&str]) -> usize {
 /// A job that has read the first half of each table, and taken a checkpoint.
 fn half_done(script: &str, seed: u64) -> Result<TestHarness, HarnessError> {
     let mut job = TestHarness::new(&unbounded(script), seed);
+    job.record_plan_level()?;
     job.settings.set(
         "execution.checkpointing.data-inline-threshold",
         if seed.is_multiple_of(4) { "1 mb" } else { "0 b" },
