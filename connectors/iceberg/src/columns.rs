@@ -50,12 +50,13 @@ pub(super) struct ColumnMatcher {
     pub found: ColumnIds,
     /// The declared columns that were dropped from the table.
     pub dropped: Vec<String>,
-    /// The declared columns whose names have passed to other columns of the table, and that follow their names.
+    /// The declared columns that follow their names to other columns, although the table still has their former ones and the
+    /// script has not declared those anew.
     pub rematched: Vec<String>,
 }
 
-/// What the names in a table's schemas have meant before: for each, the last id that it does not have now. A savepoint does not
-/// have the ids that its job has matched.
+/// What the names in a table's schemas have meant before: for each, the last id that it does not have now. A savepoint of release
+/// 0.5.0 or earlier does not have the ids that its job has matched.
 pub(super) fn former_ids(table: &TableMetadata) -> ColumnIds {
     let ids_in = |schema: &StructType| {
         let mut ids = ColumnIds::new();
@@ -118,7 +119,14 @@ impl ColumnMatcher {
                     declared[other].name()
                 )));
             }
-            if self.former.get(&path).is_some_and(|former| *former != id) {
+            let is_declared_anew = |name: &str| {
+                declared.find(name).is_some() && !self.former.contains_key(&format!("{parent}{name}"))
+            };
+            let former = self
+                .former
+                .get(&path)
+                .and_then(|former| stored.field_by_id(*former));
+            if former.is_some_and(|former| former.id != id && !is_declared_anew(&former.name)) {
                 self.rematched.push(path.clone());
             }
             if stored.field_by_id(id).is_none() {

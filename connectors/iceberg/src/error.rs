@@ -18,6 +18,8 @@ pub(super) enum IcebergErrorKind {
     Lost,
     /// A row does not fit the table.
     Row,
+    /// A [`holdfast_dataflow::loss::Loss`] that no user has accepted.
+    Unaccepted,
 }
 
 /// A connector's error whose message does not name the table yet.
@@ -53,6 +55,10 @@ impl IcebergError {
 
     pub(super) fn row(message: String) -> Self {
         Self::new(IcebergErrorKind::Row, ConnectorError::data(message))
+    }
+
+    pub(super) fn unaccepted(loss: ConnectorError) -> Self {
+        Self::new(IcebergErrorKind::Unaccepted, loss)
     }
 
     /// The table of this name is not the one that a checkpoint has written.

@@ -106,6 +106,20 @@ pub(super) fn with_avro_names(spec: &PartitionSpec) -> Result<PartitionSpecRef> 
 }
 
 impl PreparedIcebergFiles {
+    /// A copy without files and rows, if it has a binding. Release 0.5.0 reads it as a sink's state, and ignores it.
+    pub(crate) fn binding_only(&self) -> Option<Self> {
+        Some(Self {
+            binding: Some(self.binding.clone()?),
+            sink: self.sink.clone(),
+            table_uuid: self.table_uuid.clone(),
+            groups: Vec::new(),
+            key_basis: None,
+            deferred: None,
+            closed_log: None,
+            ..*self
+        })
+    }
+
     pub(crate) fn read(data: &[u8]) -> Result<Self> {
         let prepared: Self = serde_json::from_slice(data).map_err(unreadable)?;
         match prepared.v {

@@ -11,6 +11,7 @@ use super::update_table;
 use crate::catalog::{IcebergCatalog, LoadedTable, branch, now_ms};
 use crate::error::Result;
 use crate::options::{COMMIT_INTERVAL, IcebergOptions};
+use holdfast_dataflow::loss::Loss;
 use holdfast_dataflow::warnings::{LONG_HISTORY, UNCOMPACTED_FILES, Warnings};
 use iceberg::TableUpdate;
 use iceberg::spec::{Manifest, ManifestFile, SnapshotRef, SnapshotReference};
@@ -266,20 +267,28 @@ fn uncompacted_files(summary: &HashMap<String, String>) -> u64 {
     if are_too_many { files } else { 0 }
 }
 
+/// The branches and tags that expiry has removed. They concern only the sinks that expire snapshots.
+pub(crate) fn lost_references(options: &IcebergOptions, table: &LoadedTable) -> Vec<Loss> {
+    if !matches!(SnapshotExpiry::of(options, table), Ok(Some(_))) {
+        return Vec::new();
+    }
+    let mut removed = Vec::from_iter(table.metadata.properties());
+    removed.sort_unstable();
+    let loss = |(key, place): (&String, &String)| {
+        let name = key.strip_prefix(REMOVED_REFERENCE_PREFIX)?;
+        let kind = "Iceberg branches or tags that were created on a snapshot while it expired, and are lost";
+        let message = format!(
+            "snapshot expiry has removed the branch or tag '{name}', which was created at that moment. The files of {place} \
+             were kept: recover them if you need them, and remove the table property '{key}'"
+        );
+        Some(Loss::new(kind, &format!("{name} {place}"), message))
+    };
+    removed.into_iter().filter_map(loss).collect()
+}
+
 /// Sets the warnings about a table's history, or takes them back.
 pub(crate) fn report_history(options: &IcebergOptions, table: &LoadedTable, warnings: &Warnings) {
     let name = &options.spec.name;
-    let properties = table.metadata.properties().iter();
-    let removed: BTreeMap<_, _> = properties
-        .filter(|(key, _)| key.starts_with(REMOVED_REFERENCE_PREFIX))
-        .collect();
-    let what = "Iceberg branches or tags that were created on a snapshot while it expired, and are lost";
-    warnings.set(what, removed.len() as u64, || {
-        let describe = |(key, place): (&&String, &&String)| {
-            format!("'{name}': the files of {place} were kept; remove the table property '{key}' to end this warning")
-        };
-        removed.first_key_value().map(describe).unwrap_or_default()
-    });
     let expiry = SnapshotExpiry::of(options, table);
     let what = "Iceberg tables whose snapshots do not expire, although an option asks for it";
     let refusal = expiry.as_ref().err().map(|error| format!("'{name}': {error}"));

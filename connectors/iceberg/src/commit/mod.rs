@@ -20,7 +20,7 @@ pub(super) use committable::{
     COMMITTABLE_VERSION, DESCRIPTIONS_WEIGHT_MAX, DataFileGroup, PreparedIcebergFiles, ROW_LOG_VERSION,
     TableBinding, description_weight,
 };
-pub(super) use expiry::report_history;
+pub(super) use expiry::{lost_references, report_history};
 pub(super) use key_basis::KeyBasis;
 pub(super) use manifests::live_manifests;
 pub(super) use progress::{has_commits, progress_key};

@@ -191,7 +191,7 @@ fn expiry_at_a_rest_catalog_requires_every_reference_and_keeps_a_moved_tag() {
 
 /// Serves a table as a REST catalog at which a tag is created on the oldest snapshot just before expiry's commit.
 #[test]
-fn a_tag_that_expiry_has_removed_is_reported_and_keeps_its_files() {
+fn a_tag_that_expiry_has_removed_blocks_the_job_and_keeps_its_files() {
     let mut lake = TestLake::new();
     let all = [1, 2, 3].map(|checkpoint| lake.prepared(JOB, 0, checkpoint));
     lake.commit(&all);
@@ -228,7 +228,7 @@ fn a_tag_that_expiry_has_removed_is_reported_and_keeps_its_files() {
     });
     lake.commit(&all[2..]);
     assert!(Path::new(oldest["manifest-list"].as_str().unwrap()).exists());
-    let context = sink_context();
+    let context = accept_loss(&lake, sink_context(), "the branch or tag 'audit'");
     prepare(&mut *lake.sink.writer(context.clone()).unwrap(), 4);
     let warning = context.warnings.list().remove(0);
     assert!(

@@ -15,9 +15,11 @@ use arrow::datatypes::{DataType, Field, Schema};
 use arrow::record_batch::RecordBatch;
 use holdfast_base::factory::ConnectorFactory as _;
 use holdfast_base::testing::{sink_context, test_table};
+use holdfast_common::loss::LossId;
 use holdfast_common::{AttemptId, CheckpointId, JobId};
 use holdfast_dataflow::connector::{Committable, ConnectorErrorKind, Sink, SinkContext, SinkWriter};
 use holdfast_dataflow::graph::TableSpec;
+use holdfast_dataflow::warnings::Warnings;
 use iceberg::spec::{DataFile, Manifest, TableMetadata};
 use serde_json::{Value, json};
 use std::sync::Arc;
@@ -36,6 +38,24 @@ fn longs(values: impl IntoIterator<Item = i64>) -> ArrayRef {
 
 fn prepare(writer: &mut dyn SinkWriter, checkpoint: u64) -> Vec<Committable> {
     writer.prepare(CheckpointId(checkpoint)).unwrap()().unwrap()
+}
+
+/// Expects a writer to block with this text, and returns the context of the attempt after the acceptance.
+fn accept_loss(lake: &TestLake, context: SinkContext, text: &str) -> SinkContext {
+    let mut writer = lake.sink.writer(context.clone()).unwrap();
+    let error = writer
+        .prepare(CheckpointId(20))
+        .and_then(|job| job())
+        .unwrap_err();
+    assert!(
+        error.kind == ConnectorErrorKind::Loss && error.message.contains(text),
+        "{error}"
+    );
+    let accepted = [LossId::named_in(&error.message).unwrap()];
+    SinkContext {
+        warnings: Arc::new(Warnings::accepting(accepted.into())),
+        ..context
+    }
 }
 
 /// Gives a table the key `id`, and the partition column `part`.

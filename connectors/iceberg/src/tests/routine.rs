@@ -49,47 +49,110 @@ fn a_failover_keeps_to_the_columns_ids() {
     assert_eq!(file.null_value_counts()[&2], 1);
 }
 
-fn from_savepoint() -> SinkContext {
+/// Savepoints of release 0.5.0 and earlier have no `state`.
+fn from_savepoint(state: Option<&Vec<u8>>) -> SinkContext {
     SinkContext {
         restored: Some(RestoredSink {
             committables: Arc::default(),
-            states: Arc::default(),
+            states: state.into_iter().cloned().collect(),
             is_updated: true,
         }),
         ..sink_context()
     }
 }
 
+/// Writes a row, and returns the state of a savepoint.
+fn savepoint(lake: &TestLake) -> Vec<u8> {
+    let mut writer = lake.writer();
+    lake.append(&mut *writer, 1, &[longs([1])]);
+    writer.state().unwrap()()
+}
+
+/// Gives the table a new schema of these ids and names.
+fn evolve(lake: &TestLake, columns: &[(i32, &str)]) {
+    let field = |(id, name): &(i32, &str)| json!({"id": id, "name": name, "required": false, "type": "long"});
+    lake.edit(|table| {
+        let schema =
+            json!({"type": "struct", "schema-id": 1, "fields": Vec::from_iter(columns.iter().map(field))});
+        table["schemas"].as_array_mut().unwrap().push(schema);
+        table["current-schema-id"] = json!(1);
+        table["last-column-id"] = json!(2);
+    });
+}
+
 #[test]
-fn a_job_from_a_savepoint_follows_a_renamed_column_and_reports_a_name_that_has_moved() {
-    let renamed = json!({"id": 1, "name": "renamed", "required": false, "type": "long"});
-    let successor = json!({"id": 2, "name": "id", "required": false, "type": "long"});
-    for (fields, written_id, warnings) in [(json!([renamed]), 1, 0), (json!([renamed, successor]), 2, 1)] {
-        let lake = TestLake::new();
-        lake.append(&mut *lake.writer(), 1, &[longs([1])]);
-        lake.edit(|table| {
-            let schema = json!({"type": "struct", "schema-id": 1, "fields": fields});
-            table["schemas"].as_array_mut().unwrap().push(schema);
-            table["current-schema-id"] = json!(1);
-            table["last-column-id"] = json!(2);
-        });
-        let context = from_savepoint();
-        lake.append(&mut *lake.sink.writer(context.clone()).unwrap(), 2, &[longs([5])]);
-        let bounds = HashMap::from([(written_id, Datum::long(5))]);
-        assert!(
-            lake.files()
-                .iter()
-                .any(|(_, file)| *file.upper_bounds() == bounds)
-        );
-        assert_eq!(context.warnings.list().len(), warnings);
+fn a_job_from_a_savepoint_follows_a_renamed_column_and_blocks_at_a_name_that_has_moved() {
+    type Columns = &'static [(i32, &'static str)];
+    let cases: [(Columns, i32, bool); 3] = [
+        (&[(1, "renamed")], 1, false),
+        (&[(1, "renamed"), (2, "id")], 2, true),
+        // It was dropped and added again.
+        (&[(2, "id")], 2, false),
+    ];
+    for (columns, written_id, blocks) in cases {
+        for has_state in [true, false] {
+            let lake = TestLake::new();
+            let state = savepoint(&lake);
+            evolve(&lake, columns);
+            let mut context = from_savepoint(has_state.then_some(&state));
+            if blocks {
+                context = accept_loss(&lake, context, "another column has its name now");
+            }
+            lake.append(&mut *lake.sink.writer(context.clone()).unwrap(), 2, &[longs([5])]);
+            let bounds = HashMap::from([(written_id, Datum::long(5))]);
+            assert!(
+                lake.files()
+                    .iter()
+                    .any(|(_, file)| *file.upper_bounds() == bounds)
+            );
+            assert_eq!(context.warnings.list().len(), usize::from(blocks));
+        }
     }
+}
+
+#[test]
+fn a_name_that_had_moved_before_the_savepoint_does_not_block() {
+    let lake = TestLake::new();
+    prepare(&mut *lake.writer(), 1);
+    evolve(&lake, &[(1, "renamed"), (2, "id")]);
+    let context = from_savepoint(Some(&savepoint(&lake)));
+    prepare(&mut *lake.sink.writer(context.clone()).unwrap(), 2);
+    assert_eq!(context.warnings.list(), []);
+}
+
+#[test]
+fn a_job_from_a_savepoint_blocks_at_a_table_that_was_replaced() {
+    let lake = TestLake::new();
+    let context = from_savepoint(Some(&savepoint(&lake)));
+    lake.edit(|table| table["table-uuid"] = json!("00000000-0000-0000-0000-000000000001"));
+    let context = accept_loss(&lake, context, "dropped and created again");
+    prepare(&mut *lake.sink.writer(context).unwrap(), 2);
+}
+
+#[test]
+fn a_dropped_column_blocks_a_running_job_and_its_restart_with_one_loss() {
+    let lake = TestLake::new();
+    let clock = holdfast_base::testing::clock();
+    let context = SinkContext {
+        clock: clock.clone(),
+        ..sink_context()
+    };
+    let mut writer = lake.sink.writer(context).unwrap();
+    let first = prepare(&mut *writer, 1);
+    evolve(&lake, &[(2, "other")]);
+    clock.0.fetch_add(30_000, Ordering::SeqCst);
+    // The writer reloads the table after a checkpoint.
+    let error = (2..4).find_map(|id| writer.prepare(CheckpointId(id)).and_then(|job| job()).err());
+    assert_eq!(error, restart(&lake, &first).err());
+    let context = accept_loss(&lake, restoring(&first), "the column 'id' was dropped");
+    prepare(&mut *lake.sink.writer(context).unwrap(), 4);
 }
 
 #[test]
 fn a_job_from_a_savepoint_reports_a_table_without_earlier_commits() {
     let lake = TestLake::new();
     prepare(&mut *lake.writer(), 1);
-    let context = from_savepoint();
+    let context = from_savepoint(None);
     prepare(&mut *lake.sink.writer(context.clone()).unwrap(), 2);
     assert!(context.warnings.list()[0].example.contains("was replaced"));
 }

@@ -17,7 +17,7 @@ pub(super) use replay::recover_row_logs;
 use super::catalog;
 use super::commit::deferred::DeferredRows;
 use super::commit::{COMMITTABLE_VERSION, KeyBasis, PreparedIcebergFiles, ROW_LOG_VERSION, progress_key};
-use super::error::{IcebergError, Result};
+use super::error::{IcebergError, IcebergErrorKind, Result};
 use super::options::IcebergOptions;
 use super::warehouse::{Warehouse, unique_bits};
 use arrow::record_batch::RecordBatch;
@@ -37,7 +37,7 @@ use holdfast_runtime::io_pool;
 use known_keys::KnownKeys;
 use open::TableOpener;
 use row_log::{BarrierAction, RowLog};
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError, mpsc};
 use std::time::Duration;
 use tokio::sync::mpsc::{UnboundedReceiver, UnboundedSender, unbounded_channel};
@@ -65,12 +65,15 @@ struct IcebergSubtask {
     options: Arc<IcebergOptions>,
     context: SinkContext,
     backlog: Mutex<IcebergBacklog>,
+    /// [`DeltaWriter::open_bytes`] after the last work.
+    open_bytes: AtomicUsize,
     failure: OnceLock<ConnectorError>,
     /// The writer is gone, so the task finishes what is queued without waiting for servers.
     is_closed: AtomicBool,
     /// No later checkpoint would commit deferred rows.
     has_input_ended: AtomicBool,
-    /// The [`RowLog::last`] of the checkpoint that was prepared last, in JSON. Empty if no rows are deferred.
+    /// The [`RowLog::last`] of the checkpoint that was prepared last, in JSON. If no rows are deferred, the first subtask stores
+    /// its committable without files, because a savepoint keeps no committables and a restore needs the binding.
     state: Mutex<Vec<u8>>,
 }
 
@@ -96,6 +99,7 @@ impl IcebergWriter {
             options,
             context,
             backlog: Mutex::default(),
+            open_bytes: AtomicUsize::new(0),
             failure: OnceLock::new(),
             is_closed: AtomicBool::new(false),
             has_input_ended: AtomicBool::new(false),
@@ -155,6 +159,10 @@ impl SinkWriter for IcebergWriter {
         }
     }
 
+    fn memory_bytes(&self) -> usize {
+        self.subtask.backlog().bytes() + self.subtask.open_bytes.load(Ordering::Relaxed)
+    }
+
     fn watermark(&mut self, watermark_ms: i64) {
         if watermark_ms == i64::MAX {
             self.subtask.has_input_ended.store(true, Ordering::SeqCst);
@@ -163,8 +171,8 @@ impl SinkWriter for IcebergWriter {
 
     fn state(&self) -> Option<SinkState> {
         let subtask = self.subtask.clone();
-        let may_defer = subtask.options.commit_interval().is_some();
-        may_defer.then(|| -> SinkState { Box::new(move || subtask.state().clone()) })
+        let has_state = subtask.context.subtask == 0 || subtask.options.commit_interval().is_some();
+        has_state.then(|| -> SinkState { Box::new(move || subtask.state().clone()) })
     }
 
     fn write(&mut self, rows: &RecordBatch) -> std::result::Result<(), ConnectorError> {
@@ -200,6 +208,9 @@ async fn run(subtask: &Arc<IcebergSubtask>, queue: &mut UnboundedReceiver<Iceber
         table = blocking(move || {
             // The sender of a checkpoint is dropped only after the failure is known.
             let done = shared.execute(&mut table, &work);
+            shared
+                .open_bytes
+                .store(table.writer.open_bytes(), Ordering::Relaxed);
             done.inspect_err(|error| _ = shared.failure.set(error.clone().about(&shared.options)))?;
             Ok(table)
         })
@@ -308,6 +319,7 @@ impl IcebergSubtask {
                 }
                 table.writer.set_layout(layout)?;
             }
+            Err(error) if error.kind == IcebergErrorKind::Unaccepted => return Err(error),
             Err(error) => {
                 let what =
                     "reloads of an Iceberg table that failed, so that the writer keeps its former definition";
@@ -367,10 +379,13 @@ impl IcebergSubtask {
                     self.store_open_files(table)?;
                 }
                 let prepared = self.prepare(table, *checkpoint, action)?;
-                if let Some(last) = table.row_log.as_ref().map(|log| &log.last) {
-                    let state = last.as_ref().map(serde_json::to_vec).transpose()?;
-                    *self.state() = state.unwrap_or_default();
-                }
+                let logged = table.row_log.as_ref().and_then(|log| log.last.clone());
+                let state = logged.or_else(|| prepared.binding_only());
+                *self.state() = state
+                    .as_ref()
+                    .map(serde_json::to_vec)
+                    .transpose()?
+                    .unwrap_or_default();
                 let committable = Committable {
                     checkpoint: *checkpoint,
                     subtask: prepared.subtask,
@@ -467,7 +482,8 @@ impl IcebergSubtask {
         let logged = states
             .filter(|state| !state.is_empty())
             .map(|state| PreparedIcebergFiles::read(state));
-        let logged = logged.collect::<Result<Vec<_>>>()?;
+        let mut logged = logged.collect::<Result<Vec<_>>>()?;
+        logged.retain(|rows| rows.deferred.is_some());
         let of_other_table = logged.iter().filter(|rows| rows.table_uuid != table_uuid);
         self.context.warnings.report(
             "Iceberg subtasks whose restored state has deferred rows for another table",

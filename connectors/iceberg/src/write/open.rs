@@ -4,13 +4,21 @@ use super::layout::TableLayout;
 use crate::catalog::{self, LoadedTable};
 use crate::columns::{ColumnIds, ColumnMatcher, former_ids};
 use crate::commit::{
-    PreparedIcebergFiles, TableBinding, add_global_spec, branch_head, has_commits, report_history,
+    PreparedIcebergFiles, TableBinding, add_global_spec, branch_head, has_commits, lost_references,
+    report_history,
 };
 use crate::error::{IcebergError, Result};
 use crate::options::IcebergOptions;
 use holdfast_dataflow::connector::{RestoredSink, SinkContext};
+use holdfast_dataflow::loss::Loss;
+use iceberg::spec::TableMetadata;
 use std::collections::BTreeMap;
 use std::sync::Arc;
+
+const REPLACED: &str = "Iceberg tables that were replaced after the job's savepoint";
+const REMATCHED: &str =
+    "restores that write to other columns of an Iceberg table, which have taken the names";
+const DROPPED: &str = "Iceberg tables that do not store the values of dropped columns";
 
 pub(super) struct TableOpener {
     options: Arc<IcebergOptions>,
@@ -23,6 +31,10 @@ pub(super) struct TableOpener {
     prefers_names: bool,
     /// The sink has no table yet, or the user has chosen another one. Only then is a missing table created.
     takes_new_table: bool,
+    /// The binding that a savepoint has for the table at this address, with that table's UUID, until the table is found.
+    saved: Option<(String, ColumnIds)>,
+    /// The losses that the writer has gone past, so that a reload does not count them again.
+    accepted: Vec<Loss>,
 }
 
 fn address_crc(options: &IcebergOptions) -> u32 {
@@ -41,6 +53,8 @@ impl TableOpener {
             columns: ColumnIds::new(),
             prefers_names: is_updated,
             takes_new_table: restored.is_none(),
+            saved: None,
+            accepted: Vec::new(),
         };
         let committables = restored
             .into_iter()
@@ -48,6 +62,15 @@ impl TableOpener {
         let Some(newest) =
             committables.max_by_key(|committable| (committable.subtask == 0, committable.checkpoint))
         else {
+            let states = restored.into_iter().flat_map(|restored| restored.states.iter());
+            for state in states.filter(|state| !state.is_empty()) {
+                let saved = PreparedIcebergFiles::read(state)?;
+                if let Some(binding) = saved.binding
+                    && binding.address_crc == address_crc(&opener.options)
+                {
+                    opener.saved = Some((saved.table_uuid, binding.columns));
+                }
+            }
             return Ok(opener);
         };
         let prepared = PreparedIcebergFiles::read(&newest.data)?;
@@ -89,6 +112,9 @@ impl TableOpener {
         let layout = layout.ok_or_else(IcebergError::missing_global_spec)?;
         if context.subtask == 0 {
             report_history(&options, &table, &context.warnings);
+            for loss in lost_references(&options, &table) {
+                self.block_unless_accepted(loss, context)?;
+            }
             if let Err(error) = catalog.release_abandoned_locks(&table, context.clock.now_ms()) {
                 tracing::warn!(table = options.spec.name, %error, "cannot release abandoned locks of an Iceberg table");
             }
@@ -103,8 +129,17 @@ impl TableOpener {
             prefers_names: self.prefers_names,
             ..ColumnMatcher::default()
         };
-        let is_from_savepoint = self.uuid.is_none() && self.prefers_names;
-        if is_from_savepoint {
+        let has_unknown_binding = self.uuid.is_none() && self.prefers_names && self.saved.is_none();
+        if let Some((saved_uuid, columns)) = self.saved.clone() {
+            if saved_uuid == uuid {
+                matcher.former = columns;
+            } else {
+                let message = "the table was dropped and created again, or replaced by another one, after the job's \
+                               savepoint: restore the former table, or submit the job without the savepoint. If the job goes \
+                               on, it writes only the later rows";
+                self.block_unless_accepted(Loss::new(REPLACED, &uuid, message), context)?;
+            }
+        } else if has_unknown_binding {
             matcher.former = former_ids(&table.metadata);
         } else if self.uuid.as_ref().is_none_or(|known| *known == uuid) {
             matcher.former.clone_from(&self.columns);
@@ -118,34 +153,60 @@ impl TableOpener {
         let Some(layout) = TableLayout::new(&self.options, table, columns)? else {
             return Ok(None);
         };
-        if context.subtask == 0 {
-            let name = &self.options.spec.name;
-            let what = "columns whose names have passed to other columns of an Iceberg table, which get their values";
-            context.warnings.report(what, matcher.rematched.len() as u64, || {
-                let columns = matcher.rematched.join("', '");
+        for loss in column_losses(&table.metadata, &matcher) {
+            self.block_unless_accepted(loss, context)?;
+        }
+        if context.subtask == 0 && has_unknown_binding && !has_commits(&table.metadata) {
+            let what = "Iceberg tables that have no rows from before the job's savepoint";
+            context.warnings.report(what, 1, || {
                 format!(
-                    "'{columns}' of '{name}'; to write a renamed column, give it its new name in the script"
-                )
-            });
-            if is_from_savepoint && !has_commits(&table.metadata) {
-                let what = "Iceberg tables that have no rows from before the job's savepoint";
-                context.warnings.report(what, 1, || {
-                    format!("'{name}' was replaced, unless the savepoint's job had written nothing")
-                });
-            }
-            let what = "columns that were dropped from an Iceberg table, so that their values are not stored";
-            context.warnings.set(what, matcher.dropped.len() as u64, || {
-                format!(
-                    "'{}' of '{}'; `holdfast update` matches the script with the table's columns again",
-                    matcher.dropped.join("', '"),
+                    "'{}' was replaced, unless the savepoint's job had written nothing",
                     self.options.spec.name
                 )
             });
         }
+        self.saved = None;
         self.uuid = Some(uuid);
         self.columns = matcher.found;
         self.prefers_names = false;
         self.takes_new_table = false;
         Ok(Some(layout))
     }
+
+    fn block_unless_accepted(&mut self, loss: Loss, context: &SinkContext) -> Result<()> {
+        if !self.accepted.contains(&loss) {
+            context
+                .warnings
+                .block_unless_accepted(&loss)
+                .map_err(IcebergError::unaccepted)?;
+            self.accepted.push(loss);
+        }
+        Ok(())
+    }
+}
+
+/// The declared columns whose values would go to another column than before, or to none.
+fn column_losses(table: &TableMetadata, matcher: &ColumnMatcher) -> Vec<Loss> {
+    let occurrence = |paths: &[String]| {
+        let ids = paths.iter().filter_map(|path| matcher.found.get(path));
+        ids.fold(table.uuid().to_string(), |text, id| format!("{text} {id}"))
+    };
+    let mut losses = Vec::new();
+    if !matcher.rematched.is_empty() {
+        let message = format!(
+            "the column '{}' that the job has written was renamed, and another column has its name now: give it its new name \
+             in the script. If the job goes on, it writes to the column that has the name now",
+            matcher.rematched.join("', '")
+        );
+        losses.push(Loss::new(REMATCHED, &occurrence(&matcher.rematched), message));
+    }
+    if !matcher.dropped.is_empty() {
+        let message = format!(
+            "the column '{}' was dropped from the table: remove it from the script, or add it to the table again, and run \
+             `holdfast update`. If the job goes on, its values are not stored",
+            matcher.dropped.join("', '")
+        );
+        losses.push(Loss::new(DROPPED, &occurrence(&matcher.dropped), message));
+    }
+    losses
 }
