@@ -124,6 +124,8 @@ plan_rules! {
         "a condition guards the function calls in the views below it";
     UpdatingViewGuards, updating_view_guards, "updating-view-guards", since 6:
         "a condition also guards the views below a non-deterministic call over updating rows in a job with a join";
+    AppendOnlySinks, append_only_sinks, "append-only-sinks", since 6:
+        "a sink that cannot apply retractions is append-only";
 }
 
 impl PlanRule {
@@ -298,16 +300,19 @@ mod tests {
         assert_eq!(
             missing(&[("level", "3")]),
             "join-rewrites rounded-keys filtered-versions local-placement collected-lookups bounded-subqueries \
-             view-guards updating-view-guards"
+             view-guards updating-view-guards append-only-sinks"
         );
         assert_eq!(
             missing(&[("level", "4")]),
-            "collected-lookups bounded-subqueries view-guards updating-view-guards"
+            "collected-lookups bounded-subqueries view-guards updating-view-guards append-only-sinks"
         );
-        assert_eq!(missing(&[("level", "5")]), "updating-view-guards");
+        assert_eq!(
+            missing(&[("level", "5")]),
+            "updating-view-guards append-only-sinks"
+        );
         assert_eq!(
             missing(&[("level", "5"), ("rewrites-joins", "false")]),
-            "join-rewrites collected-lookups bounded-subqueries view-guards updating-view-guards"
+            "join-rewrites collected-lookups bounded-subqueries view-guards updating-view-guards append-only-sinks"
         );
         assert_eq!(PlanRules::of_new_job(FEATURE_LEVEL), PlanRules::ALL);
     }

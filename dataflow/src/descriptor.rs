@@ -42,6 +42,9 @@ pub struct ConnectorDescriptor {
     pub has_constraints: bool,
     /// What to do when an updating query writes to an append-only table of this connector.
     pub append_only_advice: Option<&'static str>,
+    /// The tables that cannot apply a retraction, and what to do instead. New jobs treat them as append-only. Their sinks still
+    /// take retractions for the jobs of earlier releases, and report a [`crate::loss::Loss`].
+    pub skipped_retractions: Option<(TableCondition, &'static str)>,
     /// Options with which a sink's rows become visible later than their checkpoint, and the notice that says when.
     pub delaying_options: Option<(&'static [&'static str], &'static str)>,
     /// The options that name a table's data. Server addresses are not among them.
@@ -54,6 +57,31 @@ pub struct ConnectorDescriptor {
     pub option_roles: &'static [(&'static str, OptionRole)],
     /// What a source's splits are.
     pub splits: SplitKind,
+}
+
+/// Selects some tables of a connector.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum TableCondition {
+    WithoutKey,
+    /// An option has one of these values, in any letter case.
+    OptionIn(&'static str, &'static [&'static str]),
+}
+
+impl TableCondition {
+    #[must_use]
+    pub fn holds_for(self, table: &TableSpec) -> bool {
+        match self {
+            Self::WithoutKey => table.primary_key.is_empty(),
+            Self::OptionIn(key, values) => {
+                let written = table.options.get(key);
+                written.is_some_and(|written| {
+                    values
+                        .iter()
+                        .any(|value| value.eq_ignore_ascii_case(written.trim()))
+                })
+            }
+        }
+    }
 }
 
 /// How a sink applies rows.
@@ -140,6 +168,7 @@ impl ConnectorDescriptor {
             truncates: false,
             has_constraints: false,
             append_only_advice: None,
+            skipped_retractions: None,
             delaying_options: None,
             location_options: &[],
             database_option: None,

@@ -17,7 +17,9 @@ mod tests;
 
 use holdfast_base::factory::{ConnectorFactory, FactoryContext};
 use holdfast_dataflow::connector::{ConnectorError, Sink};
-use holdfast_dataflow::descriptor::{ConnectorDescriptor, LocationOption, OptionRole, SinkKind};
+use holdfast_dataflow::descriptor::{
+    ConnectorDescriptor, LocationOption, OptionRole, SinkKind, TableCondition,
+};
 use holdfast_dataflow::graph::TableSpec;
 use holdfast_dataflow::ineffective_options::{IneffectiveOption, NoEffectCause};
 use holdfast_dataflow::option_table::OptionTable;
@@ -41,6 +43,7 @@ const fn descriptor(identifier: &'static str) -> ConnectorDescriptor {
         append_only_advice: Some(
             "name the 'index' after a column and not after now(), so that a change finds its document",
         ),
+        skipped_retractions: Some((TableCondition::WithoutKey, sink::NEEDS_KEY)),
         location_options: &[LocationOption::Name("index")],
         option_roles: &[("hosts", OptionRole::Server)],
         ..ConnectorDescriptor::new(identifier)

@@ -13,7 +13,7 @@ use std::collections::{HashMap, VecDeque};
 use std::sync::Arc;
 
 const NOT_RETRACTED: &str = "batches with updated or deleted rows whose old documents remain";
-const NEEDS_KEY: &str =
+pub(super) const NEEDS_KEY: &str =
     "give the table a PRIMARY KEY (...) NOT ENFORCED, so that a change finds its document";
 
 /// More retractions than this wait only if a filter drops their new rows.
@@ -64,10 +64,6 @@ impl AsyncTable for ElasticsearchTable {
 
     fn own_key(&self) -> Option<Vec<usize>> {
         None
-    }
-
-    fn skipped_retractions(&self) -> Option<&'static str> {
-        (self.layout.changelog() == Changelog::Retract && !self.layout.has_key()).then_some(NEEDS_KEY)
     }
 
     fn flush_policy(&self) -> FlushPolicy {

@@ -76,6 +76,11 @@ const COMMANDS: &[(&str, &[ArgumentRole], RedisRetraction)] = &[
     ("ZREM", &[Key, Member], Skip),
 ];
 
+/// The commands with [`RedisRetraction::Skip`].
+pub(super) const IRREVERSIBLE: &[&str] = &[
+    "LPUSH", "RPUSH", "PUBLISH", "PFADD", "DEL", "HDEL", "SREM", "ZREM",
+];
+
 impl RedisCommand {
     /// What `TYPE` answers for the keys of a command.
     pub(super) fn key_type(name: &str) -> &'static str {
@@ -108,5 +113,16 @@ impl RedisCommand {
             roles,
             retraction,
         })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_planner_knows_each_command_that_skips_retractions() {
+        let skipping = COMMANDS.iter().filter(|command| command.2 == Skip);
+        assert_eq!(Vec::from_iter(skipping.map(|command| command.0)), IRREVERSIBLE);
     }
 }

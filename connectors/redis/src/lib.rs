@@ -22,7 +22,7 @@ mod witness;
 
 use holdfast_base::factory::{ConnectorFactory, FactoryContext};
 use holdfast_dataflow::connector::{ConnectorError, Sink};
-use holdfast_dataflow::descriptor::{ConnectorDescriptor, OptionRole, SinkKind};
+use holdfast_dataflow::descriptor::{ConnectorDescriptor, OptionRole, SinkKind, TableCondition};
 use holdfast_dataflow::graph::TableSpec;
 use holdfast_dataflow::option_table::OptionTable;
 pub use option_tables::OPTION_TABLES;
@@ -34,6 +34,10 @@ pub struct RedisFactory;
 const DESCRIPTOR: ConnectorDescriptor = ConnectorDescriptor {
     sink: Some(SinkKind::Upsert),
     append_only_advice: Some("remove 'set.if.absent', so that an update can replace the value"),
+    skipped_retractions: Some((
+        TableCondition::OptionIn("command", command::IRREVERSIBLE),
+        sink::NEEDS_UPSERTS,
+    )),
     option_roles: &[
         ("host", OptionRole::Server),
         ("port", OptionRole::Server),

@@ -1,7 +1,6 @@
 //! The table as an asynchronous sink: rows become commands, which are flushed at once.
 
 use super::client::RedisClient;
-use super::command::RedisRetraction;
 use super::flusher::RedisFlusher;
 use super::layout::RedisWrite;
 use super::options::RedisTable;
@@ -17,7 +16,7 @@ const FLUSHES_MAX: usize = 2;
 const PENDING_BYTES_MAX: usize = 1 << 20;
 const NOT_RETRACTED: &str =
     "batches with retractions that were skipped because their Redis command cannot be undone";
-const NEEDS_UPSERTS: &str =
+pub(super) const NEEDS_UPSERTS: &str =
     "its Redis command cannot be undone, so write an updating result with SET, HSET, SADD or ZADD";
 const EXTRA_COLUMNS: &str = "rows with more columns than their Redis command writes";
 
@@ -37,10 +36,6 @@ impl AsyncTable for RedisTable {
 
     fn own_key(&self) -> Option<Vec<usize>> {
         Some(self.layout.key())
-    }
-
-    fn skipped_retractions(&self) -> Option<&'static str> {
-        (self.layout.command.retraction == RedisRetraction::Skip).then_some(NEEDS_UPSERTS)
     }
 
     fn flush_policy(&self) -> FlushPolicy {

@@ -36,7 +36,7 @@ use holdfast_dataflow::connector::{
     COLLECT, Changelog, Committable, ConnectorError, ConnectorRegistry, Sink, SinkContext, SinkPace,
     SinkProperties, SinkWriter, Source, SourceContext, SourceProperties, SourceReader, SplitState,
 };
-use holdfast_dataflow::descriptor::{ConnectorDescriptor, SinkKind};
+use holdfast_dataflow::descriptor::{ConnectorDescriptor, SinkKind, TableCondition};
 use holdfast_dataflow::graph::{JobGraph, TableSpec};
 use holdfast_dataflow::resnapshot::SnapshotSupport;
 use std::sync::Arc;
@@ -83,6 +83,10 @@ impl ConnectorRegistry for FakeRegistry {
                 ..ConnectorDescriptor::new("upsert-kafka")
             },
             ConnectorDescriptor {
+                skipped_retractions: Some((TableCondition::WithoutKey, "give the table a PRIMARY KEY")),
+                ..ConnectorDescriptor::new("documents")
+            },
+            ConnectorDescriptor {
                 shares_connection: true,
                 ..ConnectorDescriptor::new("shared-log")
             },
@@ -108,7 +112,7 @@ impl ConnectorRegistry for FakeRegistry {
 fn changelog(connector: &str) -> Changelog {
     match connector {
         "jdbc" | "upserts" => Changelog::Upsert,
-        "changes" | COLLECT => Changelog::Retract,
+        "changes" | "documents" | COLLECT => Changelog::Retract,
         _ => Changelog::Append,
     }
 }

@@ -153,3 +153,28 @@ fn lists_are_merged_where_no_null_is_lost() {
     let text = explain(&plan(PlanRules::ALL, TABLES, query).unwrap());
     assert!(text.contains("k IN (1, 2, 3, 4, 5)"), "{text}");
 }
+
+#[test]
+fn only_a_new_job_is_refused_if_its_sink_would_skip_retractions() {
+    let script = |key: &str| {
+        format!(
+            "CREATE TABLE docs (k INT {key}, n BIGINT) WITH ('connector' = 'documents');
+             INSERT INTO docs SELECT k, COUNT(*) FROM t GROUP BY k"
+        )
+    };
+    let refusal = plan(PlanRules::ALL, TABLES, &script(""))
+        .err()
+        .unwrap()
+        .to_string();
+    assert!(
+        refusal.contains("is append-only") && refusal.contains("give the table a PRIMARY KEY"),
+        "{refusal}"
+    );
+    plan(PlanRules::ALL, TABLES, &script("PRIMARY KEY NOT ENFORCED")).unwrap();
+    plan(
+        PlanRules::ALL.with(PlanRule::AppendOnlySinks, false),
+        TABLES,
+        &script(""),
+    )
+    .unwrap();
+}

@@ -59,11 +59,6 @@ pub trait AsyncTable: std::fmt::Display + Send + Sync + 'static {
     /// See [`SinkProperties::own_key`].
     fn own_key(&self) -> Option<Vec<usize>>;
 
-    /// See [`Sink::skipped_retractions`].
-    fn skipped_retractions(&self) -> Option<&'static str> {
-        None
-    }
-
     /// When its buffers are flushed.
     fn flush_policy(&self) -> FlushPolicy;
 
