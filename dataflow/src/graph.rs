@@ -10,7 +10,7 @@ use crate::guarantee::SinkGuarantee;
 use crate::operator::{OperatorSpec, list};
 use crate::outdated_state::OutdatedState;
 use crate::resnapshot::{ResnapshotEffect, SnapshotSupport};
-use crate::retractions::{RepeatedRows, RetractionRule};
+use crate::retractions::{PartialImages, RepeatedRows, RetractionRule};
 use crate::udf::UdfCall;
 use arrow::datatypes::{Schema, SchemaRef};
 use holdfast_common::config::options::MAX_PARALLELISM;
@@ -123,6 +123,8 @@ pub struct TableSpec {
     /// For a source of changes: the plan needs nothing but the primary key of a retraction, so a format may pass on a
     /// `before` image that lacks the other columns.
     pub retracts_by_key: bool,
+    /// For a source of changes: what the plan does with a `before` image that has only the key.
+    pub partial_images: PartialImages,
     /// For a source of changes: what the plan does with a snapshot that is sent twice.
     pub repeated_rows: RepeatedRows,
     /// For a source: [`crate::connector::SourceProperties::snapshots`].
@@ -203,6 +205,7 @@ impl Default for TableSpec {
             needs_old_rows: false,
             checks_conflicts: false,
             has_other_writer: false,
+            partial_images: PartialImages::Harmless,
             repeated_rows: RepeatedRows::Harmless,
             snapshots: SnapshotSupport::None,
             resnapshot: ResnapshotEffect::Duplicates,

@@ -108,6 +108,18 @@ pub enum RepeatedRows {
     Count,
 }
 
+/// What a plan does with a retraction of a source whose `before` image has only the key.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+pub enum PartialImages {
+    /// State has the row under its key, or the sinks delete by that key.
+    #[default]
+    Harmless,
+    /// An operator or a sink takes the image for the row, so the row stays in the result.
+    Wrong,
+    /// As [`Self::Wrong`], only because the job has kept the plan of an earlier release.
+    WrongInOutdatedPlan,
+}
+
 impl JobGraph {
     /// Whether an upsert sink of the job has to distinguish deletions from updates that arrive in two halves.
     #[must_use]

@@ -408,12 +408,6 @@ fn what_cannot_be_decided_is_counted() {
     let sums = "INSERT INTO numbers SELECT customer, COUNT(*) FROM upserts GROUP BY customer";
     for (query, table, rows, wanted) in [
         (sums, "upserts", "-D 1 null", "the job has no row of their key"),
-        (
-            sums,
-            "upserts",
-            "+I 1 5, +I 1 5",
-            "a key that the job had already",
-        ),
         (copy, "keyless", "+I 1 5, -D 1 6", "matched no row of their key"),
         (copy, "keyless", "+I 1 5, +I 1 5, -D 1 5", "an equal row remains"),
         (&counted, "orders", "+I 1 7, -D 1 7", "repeated their lookup"),

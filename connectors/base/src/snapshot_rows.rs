@@ -1,11 +1,26 @@
 //! Warns of the rows of a database's snapshot where the plan would count them twice if the snapshot were sent again.
 //!
-//! No reader can tell a second snapshot from the first: it sees only some partitions, and only since its last restore, and a
-//! snapshot that was interrupted has no end. So every such row is counted, and the user can compare the number with the table's.
+//! Unless a tool marks its snapshots, no reader can tell the second from the first. So every such row is counted, and the user
+//! can compare the number with the table's.
 
 use holdfast_dataflow::connector::SourceContext;
 use holdfast_dataflow::graph::TableSpec;
+use holdfast_dataflow::loss::Loss;
 use holdfast_dataflow::retractions::RepeatedRows;
+
+/// The kind of the loss at a marked snapshot that no sweep applies.
+pub const REPEATED_SNAPSHOTS: &str = "snapshots that follow earlier rows of their table";
+
+/// That loss for the snapshot which begins at `origin`.
+#[must_use]
+pub fn repeated_snapshot_loss(occurrence: &str, origin: &str) -> Loss {
+    let message = format!(
+        "{origin} begins a snapshot after earlier rows of its table. Rows that were deleted in between would stay in the result, \
+         and the others would count twice unless state has them by a PRIMARY KEY. Correct the sinks and accept this loss, or \
+         empty them and start a job without state at this snapshot"
+    );
+    Loss::new(REPEATED_SNAPSHOTS, occurrence, message)
+}
 
 /// What a table's plan does with repeated rows.
 #[derive(Debug, Clone, Copy)]

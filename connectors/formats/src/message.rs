@@ -7,7 +7,7 @@ use crate::builder::batch::{RowBatchBuilder, check_schema};
 use crate::error::DecodeError;
 use crate::format::{Medium, check_variants};
 use crate::registry::{AnyDecoder, AnyWriter, select};
-use crate::{DecodeWarning, MetadataError};
+use crate::{DecodeLoss, DecodeWarning, MetadataError};
 use arrow::datatypes::SchemaRef;
 use arrow::record_batch::RecordBatch;
 use holdfast_dataflow::connector::{Changelog, ConnectorError, RowKind, Wake};
@@ -230,10 +230,19 @@ impl MessageDecoder {
         std::mem::take(&mut self.decoder.builder().snapshot_rows)
     }
 
-    /// The place in Debezium's initial snapshot of the last such row since the last call.
+    /// The last row since the last call that its message declares as part of a snapshot.
     #[inline]
-    pub fn take_snapshot_part(&mut self) -> Option<crate::SnapshotPart> {
-        self.decoder.builder().snapshot_part.take()
+    pub fn take_snapshot_row(&mut self) -> Option<crate::SnapshotRow> {
+        self.decoder.builder().snapshot_row.take()
+    }
+
+    /// The losses since the last call. The buffered rows may go on only if all are accepted.
+    pub fn take_losses(&mut self) -> Vec<DecodeLoss> {
+        let mut losses = std::mem::take(&mut self.decoder.builder().losses);
+        for loss in &mut losses {
+            loss.message = self.option_names.qualify(&loss.message);
+        }
+        losses
     }
 
     /// The buffered rows, and the number of records whose errors were ignored.

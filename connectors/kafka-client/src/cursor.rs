@@ -6,7 +6,7 @@ use bytes::Bytes;
 use std::collections::BTreeSet;
 
 /// A position in fetched records. A batch is verified and decompressed when the cursor reaches it.
-#[derive(Debug)]
+#[derive(Debug, Clone)]
 pub struct RecordCursor {
     rest: Bytes,
     end: Option<BatchesEnd>,

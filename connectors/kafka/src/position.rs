@@ -1,6 +1,6 @@
 //! The checkpointed position of a partition. Pure.
 
-use super::snapshots::SnapshotPhase;
+use super::snapshots::{SnapshotHistory, SnapshotPhase};
 use bytes::Buf;
 use holdfast_dataflow::connector::{ConnectorError, SplitState};
 use holdfast_kafka_client::{EpochEnd, KafkaRecord, TopicId, TopicMetadata};
@@ -9,11 +9,19 @@ use holdfast_kafka_client::{EpochEnd, KafkaRecord, TopicId, TopicMetadata};
 /// Version 3 has the cluster's checksum before the topic id. A position that has none is stored as version 2.
 /// Version 4 has the time of catching up (0 for none), the [`RecordMark`] (offset -1 for none) and the [`SnapshotPhase`], and
 /// then a whole position of an earlier version. The phase's byte also has the bit [`NEXT_HAS_FAILED`].
+/// Version 5 has flags, the counts of repeated snapshots and of gaps, and the snapshots' table, and then a whole position of
+/// version 4. It is stored only if one of them is set.
 const OFFSETS_ONLY: u8 = 1;
 const WITH_TOPIC_ID: u8 = 2;
 const WITH_CLUSTER: u8 = 3;
 const WITH_HISTORY: u8 = 4;
+const WITH_SWEEPS: u8 = 5;
 const NEXT_HAS_FAILED: u8 = 0x80;
+/// The flags of version 5.
+const IS_FIRST_PASS: u8 = 1;
+const IS_SWEEPING: u8 = 2;
+const HAS_TABLE: u8 = 4;
+const HAS_SEVERAL_TABLES: u8 = 8;
 
 /// A topic's partition, as split and in messages.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
@@ -89,7 +97,7 @@ impl RecordMark {
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub(super) struct EmittedRecords {
     pub(super) last: Option<RecordMark>,
-    pub(super) snapshot: SnapshotPhase,
+    pub(super) snapshots: SnapshotHistory,
     /// The offset of a record on which the job has failed. It counts only while that record is the next.
     pub(super) failed: Option<i64>,
 }
@@ -110,6 +118,10 @@ pub(super) struct PartitionPosition {
     pub(super) epoch_start: Option<i64>,
     /// Of a changelog: the records from `next` on were written after this time, or reading has begun at this time.
     pub(super) caught_up_ms: Option<u64>,
+    /// Of a changelog: the job has not reached the end that the log had when reading began.
+    pub(super) is_first_pass: bool,
+    /// How often the job has caught up after an accepted gap. It wraps.
+    pub(super) accepted_gaps: u8,
     pub(super) emitted: EmittedRecords,
 }
 
@@ -129,6 +141,8 @@ impl PartitionPosition {
             epoch: None,
             epoch_start: None,
             caught_up_ms: None,
+            is_first_pass: false,
+            accepted_gaps: 0,
             emitted: EmittedRecords::default(),
         }
     }
@@ -195,9 +209,37 @@ impl PartitionPosition {
         Self::new(0, self.stop)
     }
 
+    /// Without what release 0.5.0 cannot read ([`holdfast_common::features::KAFKA_SWEEPS`]).
+    pub(super) fn without_sweeps(mut self) -> Self {
+        self.is_first_pass = false;
+        self.accepted_gaps = 0;
+        self.emitted.snapshots = SnapshotHistory {
+            phase: self.emitted.snapshots.phase,
+            ..SnapshotHistory::default()
+        };
+        self
+    }
+
     pub(super) fn encode(self) -> Vec<u8> {
+        let snapshots = self.emitted.snapshots;
+        let mut out = Vec::new();
+        if self != self.without_sweeps() {
+            let flags = [
+                (self.is_first_pass, IS_FIRST_PASS),
+                (snapshots.is_sweeping, IS_SWEEPING),
+                (snapshots.table.is_some(), HAS_TABLE),
+                (snapshots.has_several_tables, HAS_SEVERAL_TABLES),
+            ];
+            let flags = flags
+                .iter()
+                .filter(|(is_set, _)| *is_set)
+                .map(|(_, flag)| flag)
+                .sum();
+            out.extend([WITH_SWEEPS, flags, snapshots.repetitions, self.accepted_gaps]);
+            out.extend_from_slice(&snapshots.table.unwrap_or(0).to_le_bytes());
+        }
         let last = self.emitted.last;
-        let mut out = vec![WITH_HISTORY];
+        out.push(WITH_HISTORY);
         out.extend_from_slice(&self.caught_up_ms.unwrap_or(0).to_le_bytes());
         out.extend_from_slice(&last.map_or(-1, |last| last.offset).to_le_bytes());
         out.extend_from_slice(&last.map_or(0, |last| last.timestamp_ms).to_le_bytes());
@@ -207,7 +249,7 @@ impl PartitionPosition {
         } else {
             0
         };
-        out.push(self.emitted.snapshot as u8 | flag);
+        out.push(snapshots.phase as u8 | flag);
         out.push(self.cluster.map_or(WITH_TOPIC_ID, |_| WITH_CLUSTER));
         out.extend_from_slice(&self.next.to_le_bytes());
         out.extend_from_slice(&self.stop.to_le_bytes());
@@ -219,6 +261,24 @@ impl PartitionPosition {
     }
 
     fn decode(bytes: &[u8]) -> Option<Self> {
+        let [WITH_SWEEPS, flags, repetitions, accepted_gaps, rest @ ..] = bytes else {
+            return Self::decode_history(bytes);
+        };
+        let (table, rest) = rest.split_first_chunk()?;
+        let mut position = Self::decode_history(rest)?;
+        position.is_first_pass = flags & IS_FIRST_PASS != 0;
+        position.accepted_gaps = *accepted_gaps;
+        position.emitted.snapshots = SnapshotHistory {
+            phase: position.emitted.snapshots.phase,
+            table: (flags & HAS_TABLE != 0).then_some(u32::from_le_bytes(*table)),
+            has_several_tables: flags & HAS_SEVERAL_TABLES != 0,
+            repetitions: *repetitions,
+            is_sweeping: flags & IS_SWEEPING != 0,
+        };
+        Some(position)
+    }
+
+    fn decode_history(bytes: &[u8]) -> Option<Self> {
         let Some(mut bytes) = bytes.strip_prefix(&[WITH_HISTORY]) else {
             return Self::decode_offsets(bytes);
         };
@@ -232,7 +292,10 @@ impl PartitionPosition {
         let offsets = Self::decode_offsets(bytes)?;
         let emitted = EmittedRecords {
             last: (last.offset >= 0).then_some(last),
-            snapshot: SnapshotPhase::of_code(flags & !NEXT_HAS_FAILED)?,
+            snapshots: SnapshotHistory {
+                phase: SnapshotPhase::of_code(flags & !NEXT_HAS_FAILED)?,
+                ..SnapshotHistory::default()
+            },
             failed: (flags & NEXT_HAS_FAILED != 0).then_some(offsets.next),
         };
         Some(Self {
@@ -362,7 +425,10 @@ mod tests {
             caught_up_ms: Some(6),
             emitted: EmittedRecords {
                 last: Some(last),
-                snapshot: SnapshotPhase::After,
+                snapshots: SnapshotHistory {
+                    phase: SnapshotPhase::After,
+                    ..SnapshotHistory::default()
+                },
                 failed: Some(5),
             },
             ..with_cluster
@@ -373,12 +439,20 @@ mod tests {
         let of_0_3_0 = [&[2], &RELEASED[1..], epoch, topic_id].concat();
         let of_0_4_0 = [&[3], &RELEASED[1..], epoch, &[7, 0, 0, 0], topic_id].concat();
         let of_0_5_0 = [&[4], &history[..], &of_0_4_0].concat();
-        assert_eq!(with_history.encode(), of_0_5_0);
+        let mut with_sweeps = with_history;
+        with_sweeps.is_first_pass = true;
+        with_sweeps.accepted_gaps = 3;
+        with_sweeps.emitted.snapshots.is_sweeping = true;
+        with_sweeps.emitted.snapshots.repetitions = 2;
+        with_sweeps.emitted.snapshots.table = Some(9);
+        let of_0_6_0 = [&[5, 7, 2, 3, 9, 0, 0, 0], &of_0_5_0[..]].concat();
+        assert_eq!(with_sweeps.without_sweeps().encode(), of_0_5_0);
         for (stored, position) in [
             (RELEASED, offsets),
             (&of_0_3_0, with_topic_id),
             (&of_0_4_0, with_cluster),
             (&of_0_5_0, with_history),
+            (&of_0_6_0, with_sweeps),
         ] {
             assert_eq!(PartitionPosition::decode(stored), Some(position));
             assert_eq!(PartitionPosition::decode(&stored[..stored.len() - 1]), None);

@@ -3,15 +3,16 @@
 use super::errors;
 use super::failed_record::FailedRecordWait;
 use super::fetcher::pace::{BarrierForecast, CATCH_UP_TIME};
-use super::fetcher::{CheckpointedPositions, FetcherEvent, KafkaFetcher, PartitionFetch};
+use super::fetcher::{CheckpointedPositions, FetcherEvent, FetcherHandle, PartitionFetch};
 use super::lag::ConsumerLag;
 use super::position::{EmittedRecords, PartitionPosition, RecordMark, TopicPartition, placeholder_split};
 use super::rows::{PushOutcome, RowAssembler};
-use super::snapshots::{REPEATED_SNAPSHOT_EFFECT, REPEATED_SNAPSHOTS};
+use super::snapshots::{RecordPlace, SnapshotStep};
 use super::source::SourceConfig;
 use super::start;
 use super::table::Topics;
 use holdfast_common::CheckpointId;
+use holdfast_common::features::KAFKA_SWEEPS;
 use holdfast_dataflow::connector::{
     Changelog, ConnectorError, ConnectorErrorKind, SourceBatch, SourceContext, SourceLag, SourcePoll,
     SourceReader, SplitDemand, SplitState,
@@ -20,15 +21,12 @@ use holdfast_dataflow::rejection::{RecordOrigin, Rejected, RejectionAction, RowO
 use holdfast_dataflow::resnapshot::SnapshotMarker;
 use holdfast_dataflow::takeover::MidInputStart;
 use holdfast_kafka_client::{KafkaCluster, KafkaRecord};
-use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
-use tokio::sync::{mpsc, watch};
+use tokio::sync::mpsc;
 use tokio::time::Instant;
 use tokio_util::task::AbortOnDropHandle;
 
-/// Answers that wait for the reader, each of at most `fetch.max.bytes`.
-const ARRIVALS_MAX: usize = 1;
 /// Keys and values in one batch of rows, so that large records make short batches.
 const BATCH_BYTES_MAX: usize = 4 << 20;
 /// The reader is woken when something arrives; this is for a ring that was missed.
@@ -88,16 +86,12 @@ impl PartitionSplit {
 pub(super) struct KafkaReader {
     context: SourceContext,
     rows: RowAssembler,
-    arrivals: mpsc::Receiver<FetcherEvent>,
-    progress: watch::Sender<CheckpointedPositions>,
+    fetcher: FetcherHandle,
     splits: Vec<PartitionSplit>,
     /// What is left of the last answer, and of earlier ones for paused splits. A split has one at most.
     fetch_results: Vec<PartitionFetch>,
-    /// The splits with queued answers, which are not fetched.
-    paused: watch::Sender<BTreeSet<usize>>,
     /// Set if records can wait for the next barrier.
     barriers: Option<BarrierForecast>,
-    next_barrier: watch::Sender<Option<Instant>>,
     /// Splits at their end that were not reported yet.
     finished: Vec<usize>,
     /// Whether the table is known to have partitions.
@@ -112,6 +106,8 @@ pub(super) struct KafkaReader {
     failed_record_wait: Option<FailedRecordWait>,
     /// Whether the next record is a truncate event whose first [`SourcePoll::Marker`] was returned.
     has_announced_truncate: bool,
+    /// A split may be in a sweep.
+    is_sweeping: bool,
     /// What the last snapshot had, for when its checkpoint is complete.
     saved: CheckpointedPositions,
     /// Those of the last complete checkpoint, while a sink may still be writing its rows.
@@ -128,7 +124,6 @@ impl KafkaReader {
         context: SourceContext,
         restored: &[SplitState],
     ) -> Result<Self, ConnectorError> {
-        let cluster = KafkaCluster::new(reading.settings.clone(), STARTUP_RETRY_TIMEOUT);
         let is_restored = !restored.is_empty();
         let mut splits = PartitionPosition::of_splits(restored)?;
         splits.retain(|(topic_partition, _)| topic_partition.owner(context.parallelism) == context.subtask);
@@ -144,20 +139,7 @@ impl KafkaReader {
             splits = beginning.positions;
             mid_input = beginning.mid_input;
         }
-        let (arrivals_in, arrivals) = mpsc::channel(ARRIVALS_MAX);
-        let (progress, progress_out) = watch::channel(CheckpointedPositions::new());
-        let (paused, paused_out) = watch::channel(BTreeSet::new());
-        let (next_barrier, next_barrier_out) = watch::channel(None);
-        let fetcher = KafkaFetcher::new(
-            cluster,
-            reading.clone(),
-            context.clone(),
-            arrivals_in,
-            paused_out,
-            next_barrier_out,
-        );
-        let partition_state = splits.clone();
-        holdfast_runtime::io_pool::spawn(move || fetcher.run(partition_state, is_restored, progress_out));
+        let fetcher = FetcherHandle::spawn(reading, &context, splits.clone(), is_restored);
         let lag = Arc::new(ConsumerLag::default());
         let lag_cluster = KafkaCluster::new(reading.settings.clone(), STARTUP_RETRY_TIMEOUT);
         let refreshed = Arc::clone(&lag);
@@ -166,13 +148,10 @@ impl KafkaReader {
             _lag_refresh: holdfast_runtime::io_pool::spawn_owned(move || refreshed.refresh(lag_cluster)),
             context,
             rows,
-            arrivals,
-            progress,
+            fetcher,
             splits: Vec::new(),
             fetch_results: Vec::new(),
-            paused,
             barriers: None,
-            next_barrier,
             finished: Vec::new(),
             listed: false,
             reading: reading.clone(),
@@ -181,6 +160,9 @@ impl KafkaReader {
             failure: None,
             failed_record_wait: None,
             has_announced_truncate: false,
+            is_sweeping: splits
+                .iter()
+                .any(|(_, position)| position.emitted.snapshots.is_sweeping),
             saved: CheckpointedPositions::new(),
             unwritten: CheckpointedPositions::new(),
         };
@@ -224,9 +206,14 @@ impl KafkaReader {
         }
     }
 
-    fn take(&mut self, arrival: FetcherEvent) -> Result<(), ConnectorError> {
+    /// Returns the marker that the event calls for.
+    fn take(&mut self, arrival: FetcherEvent) -> Result<Option<SnapshotMarker>, ConnectorError> {
         match arrival {
-            FetcherEvent::Failed(error) => return Err(errors::classify(&error)),
+            FetcherEvent::Failed(error) => return Err(error),
+            FetcherEvent::ReadAgain => {
+                self.read_again();
+                return Ok(Some(SnapshotMarker::Begin));
+            }
             FetcherEvent::Deleted(splits) => {
                 self.listed = true;
                 for split in splits {
@@ -247,13 +234,53 @@ impl KafkaReader {
                 }
             }
         }
-        Ok(())
+        Ok(None)
+    }
+
+    /// Goes back to the beginning of every partition, with a new fetcher.
+    fn read_again(&mut self) {
+        self.fetch_results.clear();
+        for split in &mut self.splits {
+            split.position = PartitionPosition {
+                topic_id: split.position.topic_id,
+                cluster: split.position.cluster,
+                ..split.position.at_start()
+            };
+            split.emitted = EmittedRecords::default();
+            split.emitted.snapshots.begin_sweep();
+            split.first_end = None;
+            split.queued = None;
+        }
+        self.is_sweeping = true;
+        let positions =
+            (self.splits.iter()).map(|split| (TopicPartition::clone(&split.topic_partition), split.position));
+        self.fetcher = FetcherHandle::spawn(&self.reading, &self.context, positions.collect(), false);
+    }
+
+    /// Ends a sweep whose rows have all been emitted. Returns whether there was one.
+    fn end_sweep(&mut self) -> bool {
+        let is_complete = self.is_sweeping
+            && match self.reading.changelog {
+                Changelog::Upsert => self.has_caught_up(false),
+                _ => self
+                    .splits
+                    .iter()
+                    .any(|split| split.emitted.snapshots.has_ended_sweep()),
+            };
+        if is_complete {
+            self.is_sweeping = false;
+            for split in &mut self.splits {
+                split.emitted.snapshots.is_sweeping = false;
+            }
+        }
+        is_complete
     }
 
     fn accept(&mut self, fetch_result: PartitionFetch) {
         let split = &mut self.splits[fetch_result.split];
         if let Some(queued) = &mut split.queued {
-            self.paused
+            self.fetcher
+                .paused
                 .send_if_modified(|paused| paused.insert(fetch_result.split));
             queued.push(fetch_result);
             return;
@@ -296,7 +323,9 @@ impl KafkaReader {
             self.accept(fetch_result);
         }
         if self.splits[split].queued.as_ref().is_none_or(Vec::is_empty) {
-            self.paused.send_if_modified(|paused| paused.remove(&split));
+            self.fetcher
+                .paused
+                .send_if_modified(|paused| paused.remove(&split));
         }
     }
 
@@ -315,12 +344,18 @@ impl KafkaReader {
         let end = fetch_result.to;
         let has_envelopes = self.reading.changelog == Changelog::Retract;
         let is_only_partition = fetch_result.is_only_partition;
+        let may_sweep = is_only_partition && self.reading.may_sweep(&self.context);
+        let mut begins_sweep = false;
         let (mut work, mut bytes, mut waits, mut truncates) = (0, 0, false, false);
         let walked = fetch_result.records.walk(|batch, record| {
             if !(position.next..position.stop).contains(&record.offset) {
                 return true;
             }
-            if work >= max_rows || bytes >= BATCH_BYTES_MAX || truncates {
+            if work >= max_rows
+                || bytes >= BATCH_BYTES_MAX
+                || truncates
+                || emitted.snapshots.has_ended_sweep()
+            {
                 return false;
             }
             if record.offset >= *cut {
@@ -371,13 +406,23 @@ impl KafkaReader {
                     0
                 }
             };
-            if has_envelopes && rows > 0 && emitted.snapshot.advance(self.rows.take_snapshot_part()) {
-                self.context.warnings.report(REPEATED_SNAPSHOTS, 1, || {
-                    format!(
-                        "{topic_partition}, offset {}: {REPEATED_SNAPSHOT_EFFECT}",
-                        record.offset
-                    )
-                });
+            if has_envelopes && rows > 0 {
+                let place = RecordPlace {
+                    reading: &self.reading,
+                    context: &self.context,
+                    topic_partition,
+                    record,
+                };
+                let step = emitted
+                    .snapshots
+                    .take(self.rows.take_snapshot_row(), may_sweep, &place);
+                if !matches!(step, Ok(SnapshotStep::Emit)) {
+                    self.rows.discard_last(rows);
+                    // The rows before it are emitted first.
+                    begins_sweep = step.is_ok() && work == 0;
+                    self.failure = step.err();
+                    return false;
+                }
             }
             emitted.last = Some(RecordMark::of(record));
             work += rows.max(1);
@@ -397,6 +442,8 @@ impl KafkaReader {
                 position.epoch = end.epoch;
                 position.epoch_start = end.epoch_start;
                 position.caught_up_ms = end.caught_up_ms;
+                position.is_first_pass = end.is_first_pass;
+                position.accepted_gaps = end.accepted_gaps;
                 self.fetch_results.swap_remove(index);
                 if position.is_at_end() {
                     self.finished.push(split);
@@ -410,7 +457,14 @@ impl KafkaReader {
         }
         let stop = position.stop.min(*cut);
         self.lag.advance(split, PartitionPosition { stop, ..*position });
-        let (rows, kinds) = self.rows.flush(topic_partition, position.next, &self.context)?;
+        if begins_sweep {
+            emitted.snapshots.begin_sweep();
+            self.is_sweeping = true;
+        }
+        let flushed = self
+            .rows
+            .flush(&self.reading.table, topic_partition, position.next, &self.context);
+        let (rows, kinds) = flushed.inspect_err(|error| self.failure = Some(error.clone()))?;
         self.last_batch = Some((split, Arc::new(self.rows.take_offsets())));
         if is_read {
             self.accept_queued(split);
@@ -420,6 +474,9 @@ impl KafkaReader {
         }
         if truncates {
             return Ok(SourcePoll::Marker(SnapshotMarker::Truncate));
+        }
+        if begins_sweep {
+            return Ok(SourcePoll::Marker(SnapshotMarker::Begin));
         }
         Ok(match waits && rows.num_rows() == 0 {
             true => SourcePoll::Pending(FALLBACK_POLL_INTERVAL),
@@ -441,6 +498,9 @@ impl KafkaReader {
     fn stored_position(&self, split: &PartitionSplit) -> Option<PartitionPosition> {
         let mut position = split.position;
         position.emitted = split.emitted;
+        if self.context.feature_level < KAFKA_SWEEPS {
+            position = position.without_sweeps();
+        }
         let Status::Deleted { since } = split.status else {
             return (split.status == Status::Exists).then_some(position);
         };
@@ -495,6 +555,9 @@ impl SourceReader for KafkaReader {
             return Ok(SourcePoll::Pending(FALLBACK_POLL_INTERVAL));
         }
         loop {
+            if self.end_sweep() {
+                return Ok(SourcePoll::Marker(SnapshotMarker::End));
+            }
             if let Some(split) = self.finished.pop() {
                 return Ok(SourcePoll::SplitFinished(split));
             }
@@ -513,8 +576,12 @@ impl SourceReader for KafkaReader {
             if self.reading.end.is_some() && self.splits.iter().all(|split| split.position.is_at_end()) {
                 return Ok(SourcePoll::End);
             }
-            match self.arrivals.try_recv() {
-                Ok(arrival) => self.take(arrival)?,
+            match self.fetcher.arrivals.try_recv() {
+                Ok(arrival) => {
+                    if let Some(marker) = self.take(arrival)? {
+                        return Ok(SourcePoll::Marker(marker));
+                    }
+                }
                 Err(mpsc::error::TryRecvError::Empty) => {
                     return Ok(SourcePoll::Pending(FALLBACK_POLL_INTERVAL));
                 }
@@ -594,7 +661,8 @@ impl SourceReader for KafkaReader {
         let mut states = Vec::new();
         self.saved.clear();
         if let Some(barriers) = &mut self.barriers {
-            self.next_barrier
+            self.fetcher
+                .next_barrier
                 .send_replace(barriers.on_barrier(Instant::now()));
         }
         if let Some(wait) = &mut self.failed_record_wait {
@@ -621,6 +689,6 @@ impl SourceReader for KafkaReader {
         if self.reading.precedes_held_sink {
             written = std::mem::replace(&mut self.unwritten, written);
         }
-        self.progress.send_replace(written);
+        self.fetcher.progress.send_replace(written);
     }
 }

@@ -15,7 +15,7 @@ use arrow::record_batch::RecordBatch;
 use holdfast_base::snapshot_rows::SnapshotWarning;
 use holdfast_dataflow::connector::{Changelog, ConnectorError, RowKind, SourceContext, Wake};
 use holdfast_dataflow::nested;
-use holdfast_formats::{MessageDecoder, SnapshotPart};
+use holdfast_formats::{MessageDecoder, SnapshotRow};
 use holdfast_kafka_client::{KafkaBatch, KafkaRecord};
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -25,6 +25,9 @@ use std::sync::atomic::Ordering;
 const PAIRS_MAX: usize = 1 << 20;
 /// Headers in the rows of one record, which repeats them for each.
 const HEADER_BYTES_MAX: usize = 256 << 20;
+
+const NO_KEY: &str = "the record has no key, which 'key.format' requires; a table of connector 'kafka' without 'key.format' \
+    reads it, and a 'dead-letter.table' sets it aside";
 
 /// The record that a row comes from.
 struct RowSource {
@@ -58,7 +61,9 @@ pub(super) struct RowAssembler {
     offsets: Vec<i64>,
     /// By column.
     headers: BTreeMap<usize, HeaderColumn>,
-    /// Records that gave no row since their key gave none, as in Flink.
+    /// Otherwise a record without a key is a bad record.
+    skips_keyless: bool,
+    /// The skipped records without a key.
     keyless: u64,
     snapshot_warning: SnapshotWarning,
 }
@@ -69,6 +74,7 @@ impl RowAssembler {
         unread: &[usize],
         wake: &Wake,
         snapshot_warning: SnapshotWarning,
+        skips_keyless: bool,
     ) -> Self {
         let decoder = |part: &RecordPart| {
             let indexes = (0..part.columns.len()).filter(|index| unread.contains(&part.columns[*index]));
@@ -91,6 +97,7 @@ impl RowAssembler {
             origins: Vec::new(),
             offsets: Vec::new(),
             headers: headers.collect(),
+            skips_keyless,
             keyless: 0,
             snapshot_warning,
         }
@@ -132,7 +139,13 @@ impl RowAssembler {
             }
             None => 0..1,
         };
-        self.keyless += u64::from(key_rows.is_empty());
+        // A key that its format has skipped is counted there.
+        if key_rows.is_empty() && record.key.is_none_or(<[u8]>::is_empty) {
+            if !self.skips_keyless {
+                return Err(ConnectorError::data(NO_KEY.to_owned()));
+            }
+            self.keyless += 1;
+        }
         let rows = values.saturating_mul(key_rows.len());
         if key_rows.len() > 1 && rows > PAIRS_MAX {
             return Err(ConnectorError::data(format!(
@@ -165,8 +178,13 @@ impl RowAssembler {
     }
 
     /// The part of a snapshot that the last record was, if it was one.
-    pub(super) fn take_snapshot_part(&mut self) -> Option<SnapshotPart> {
-        self.value.take_snapshot_part()
+    pub(super) fn take_snapshot_row(&mut self) -> Option<SnapshotRow> {
+        self.value.take_snapshot_row()
+    }
+
+    /// Leaves the `rows` of the last record out of the next flush. No other record may be pushed before it.
+    pub(super) fn discard_last(&mut self, rows: usize) {
+        self.offsets.truncate(self.offsets.len() - rows);
     }
 
     /// The offset of each row since the last call.
@@ -177,6 +195,29 @@ impl RowAssembler {
 
     /// The rows since the last call, with their kinds if the table has changes. They come from before the offset `next`.
     pub(super) fn flush(
+        &mut self,
+        table: &str,
+        topic_partition: &TopicPartition,
+        next: i64,
+        context: &SourceContext,
+    ) -> Result<(RecordBatch, Vec<RowKind>), ConnectorError> {
+        for loss in self.value.take_losses() {
+            loss.block_unless_accepted(
+                table,
+                &format!("{topic_partition}, before offset {next}"),
+                context,
+            )?;
+        }
+        let (rows, mut kinds) = self.flush_all(topic_partition, next, context)?;
+        let kept = self.offsets.len();
+        kinds.truncate(kept);
+        Ok(match kept < rows.num_rows() {
+            true => (rows.slice(0, kept), kinds),
+            false => (rows, kinds),
+        })
+    }
+
+    fn flush_all(
         &mut self,
         topic_partition: &TopicPartition,
         next: i64,

@@ -1,10 +1,15 @@
-//! Notices that Debezium sends a snapshot again. It then has no delete for the rows that have gone meanwhile. Pure.
+//! Notices that Debezium sends a snapshot again. It then has no delete for the rows that have gone meanwhile, so state is swept,
+//! or the job blocks (docs/internals/adr/0099). Pure.
 
-use holdfast_formats::SnapshotPart;
+use crate::position::TopicPartition;
+use crate::source::SourceConfig;
+use holdfast_base::snapshot_rows::{REPEATED_SNAPSHOTS, repeated_snapshot_loss};
+use holdfast_dataflow::connector::{ConnectorError, SourceContext};
+use holdfast_dataflow::loss::Loss;
+use holdfast_formats::{SnapshotPart, SnapshotRow};
+use holdfast_kafka_client::KafkaRecord;
 
-pub(super) const REPEATED_SNAPSHOTS: &str = "snapshots that follow earlier rows of their partition";
-pub(super) const REPEATED_SNAPSHOT_EFFECT: &str = "if Debezium has lost its offsets, the rows that were deleted since its last \
-    change stay in the result; send their deletes, or empty the sinks and start a job without state at this snapshot";
+pub(super) const DAY_MS: u64 = 24 * 3600 * 1000;
 
 /// What a partition's last record was. Positions store the numbers.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
@@ -25,19 +30,164 @@ impl SnapshotPhase {
             .into_iter()
             .find(|phase| *phase as u8 == code)
     }
+}
 
-    /// Takes the next record, which is a change if it has no `part`. Returns whether the record begins a repeated snapshot.
+/// What a record shows about the snapshots of its partition.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum SnapshotEvent {
+    /// A snapshot of the whole table begins after earlier rows.
+    Repeated { is_first_row: bool },
+    /// A row of a snapshot that may be partial follows a change.
+    Overlaps,
+    /// The snapshot of a sweep has no last row.
+    Interrupted,
+}
+
+/// What the reader does with a record.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum SnapshotStep {
+    Emit,
+    /// It first emits the earlier rows, and calls [`SnapshotHistory::begin_sweep`]. Then it takes the record again.
+    BeginSweep,
+}
+
+/// The snapshots that a partition has had.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+pub(super) struct SnapshotHistory {
+    pub(super) phase: SnapshotPhase,
+    /// [`SnapshotRow::table`] of the first snapshot. Those of other tables are not followed.
+    pub(super) table: Option<u32>,
+    /// Then changes of one table can come during the snapshot of another.
+    pub(super) has_several_tables: bool,
+    /// The accepted repetitions. It wraps.
+    pub(super) repetitions: u8,
+    /// State has got the marker that begins a sweep, and not the one that ends it.
+    pub(super) is_sweeping: bool,
+}
+
+impl SnapshotHistory {
+    /// Takes the next record with rows, which is a change if it has no `row`. `may_sweep`: state has all rows of the table, and
+    /// this partition has all its changes.
+    ///
+    /// # Errors
+    /// At a loss.
     #[inline]
-    pub(super) fn advance(&mut self, part: Option<SnapshotPart>) -> bool {
-        let is_repeated = match part {
-            None => false,
-            Some(SnapshotPart::First) => *self != Self::Unread,
-            Some(SnapshotPart::Further | SnapshotPart::Last) => *self == Self::After,
-        };
-        *self = match part {
-            None | Some(SnapshotPart::Last) => Self::After,
-            Some(SnapshotPart::First | SnapshotPart::Further) => Self::Within,
-        };
-        is_repeated
+    pub(super) fn take(
+        &mut self,
+        row: Option<SnapshotRow>,
+        may_sweep: bool,
+        place: &RecordPlace<'_>,
+    ) -> Result<SnapshotStep, ConnectorError> {
+        if let Some(event) = self.event_of(row)
+            && self.handle(event, may_sweep, place)? == SnapshotStep::BeginSweep
+        {
+            return Ok(SnapshotStep::BeginSweep);
+        }
+        self.advance(row);
+        Ok(SnapshotStep::Emit)
     }
+
+    pub(super) fn begin_sweep(&mut self) {
+        self.phase = SnapshotPhase::Unread;
+        self.is_sweeping = true;
+    }
+
+    /// Whether the last row of a sweep's snapshot has been taken.
+    pub(super) fn has_ended_sweep(self) -> bool {
+        self.is_sweeping && self.phase == SnapshotPhase::After
+    }
+
+    fn is_followed(self, row: SnapshotRow) -> bool {
+        self.table.is_none_or(|table| table == row.table)
+    }
+
+    #[inline]
+    fn event_of(self, row: Option<SnapshotRow>) -> Option<SnapshotEvent> {
+        use SnapshotPart::{First, Further, Last, Unmarked};
+        let is_after = self.phase == SnapshotPhase::After;
+        match row.filter(|row| self.is_followed(*row)).map(|row| row.part) {
+            Some(First) if self.phase != SnapshotPhase::Unread => {
+                Some(SnapshotEvent::Repeated { is_first_row: true })
+            }
+            // The only row of a table is marked as its last.
+            Some(part @ (Further | Last)) if is_after && !self.has_several_tables => {
+                Some(SnapshotEvent::Repeated {
+                    is_first_row: part == Last,
+                })
+            }
+            None | Some(Unmarked) if self.is_sweeping => Some(SnapshotEvent::Interrupted),
+            Some(Unmarked) if is_after => Some(SnapshotEvent::Overlaps),
+            _ => None,
+        }
+    }
+
+    #[inline]
+    fn advance(&mut self, row: Option<SnapshotRow>) {
+        let Some(row) = row else {
+            self.phase = SnapshotPhase::After;
+            return;
+        };
+        if !self.is_followed(row) {
+            self.has_several_tables = true;
+            return;
+        }
+        self.table = Some(row.table);
+        self.phase = match (row.part, self.phase) {
+            (SnapshotPart::Last, _) | (SnapshotPart::Unmarked, SnapshotPhase::After) => SnapshotPhase::After,
+            _ => SnapshotPhase::Within,
+        };
+    }
+
+    #[cold]
+    fn handle(
+        &mut self,
+        event: SnapshotEvent,
+        may_sweep: bool,
+        place: &RecordPlace<'_>,
+    ) -> Result<SnapshotStep, ConnectorError> {
+        let reading = place.reading;
+        let named_tables = reading
+            .truncate_events
+            .as_ref()
+            .map_or(0, |events| events.tables().len());
+        self.has_several_tables |= named_tables > 1;
+        let is_whole = event == SnapshotEvent::Repeated { is_first_row: true };
+        if is_whole && may_sweep && named_tables == 1 && !self.has_several_tables {
+            return Ok(SnapshotStep::BeginSweep);
+        }
+        if event == SnapshotEvent::Overlaps && !reading.trusts_retractions {
+            return Ok(SnapshotStep::Emit);
+        }
+        // All partitions of a snapshot have the same occurrence.
+        let day = place.record.timestamp_ms / DAY_MS.cast_signed();
+        let occurrence = format!("{} {} {day}", reading.table, self.repetitions);
+        let origin = place.topic_partition.origin(place.record.offset);
+        let loss = match event {
+            SnapshotEvent::Interrupted => {
+                let message = format!(
+                    "{origin} follows a repeated snapshot that has no last row, so rows that were deleted before it would stay \
+                     in the result; accept this loss, and have the tool send a whole snapshot"
+                );
+                Loss::new(REPEATED_SNAPSHOTS, &occurrence, message)
+            }
+            SnapshotEvent::Repeated { .. } | SnapshotEvent::Overlaps => {
+                repeated_snapshot_loss(&occurrence, &origin)
+            }
+        };
+        place.context.warnings.block_unless_accepted(&loss)?;
+        self.is_sweeping = false;
+        // No row shows where an unmarked snapshot ends.
+        if event != SnapshotEvent::Overlaps {
+            self.repetitions = self.repetitions.wrapping_add(1);
+        }
+        Ok(SnapshotStep::Emit)
+    }
+}
+
+/// A record with its source.
+pub(super) struct RecordPlace<'a> {
+    pub(super) reading: &'a SourceConfig,
+    pub(super) context: &'a SourceContext,
+    pub(super) topic_partition: &'a TopicPartition,
+    pub(super) record: &'a KafkaRecord<'a>,
 }

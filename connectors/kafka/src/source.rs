@@ -7,15 +7,17 @@ use super::reader::KafkaReader;
 use super::rows::RowAssembler;
 use super::table::{self, RecordLayout, Topics};
 use holdfast_base::snapshot_rows::SnapshotRisk;
+use holdfast_common::features::KAFKA_SWEEPS;
 use holdfast_dataflow::compatibility::SourceEdits;
 use holdfast_dataflow::connector::{
     Changelog, ConnectorError, Source, SourceContext, SourceProperties, SourceReader, SplitState,
 };
 use holdfast_dataflow::graph::TableSpec;
 use holdfast_dataflow::options::Options;
-use holdfast_dataflow::resnapshot::SnapshotSupport;
-use holdfast_dataflow::retractions::RepeatedRows;
+use holdfast_dataflow::resnapshot::{ResnapshotEffect, SnapshotSupport};
+use holdfast_dataflow::retractions::{PartialImages, RepeatedRows};
 use holdfast_dataflow::takeover::{LogExtent, SourceCut};
+use holdfast_dataflow::truncate_events::TruncateEvents;
 use holdfast_kafka_client::{At, ClientSettings, FetchLimits};
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -51,6 +53,8 @@ pub(super) enum Discovery {
 
 /// What is read, by all subtasks alike.
 pub(super) struct SourceConfig {
+    /// The table's name.
+    pub(super) table: String,
     pub(super) settings: Arc<ClientSettings>,
     pub(super) topics: Topics,
     pub(super) begin: OffsetSpec,
@@ -71,6 +75,12 @@ pub(super) struct SourceConfig {
     pub(super) changelog: Changelog,
     /// The table has retractions, and no state has its rows by a key, so an aggregate accepts any retraction.
     pub(super) trusts_retractions: bool,
+    /// The plan takes the values of a retraction as they come, so it needs every change of a key.
+    pub(super) needs_every_change: bool,
+    /// State has all rows of the table by their keys, and no record is set aside as a dead letter.
+    is_sweepable: bool,
+    /// Has the database tables that the messages have named.
+    pub(super) truncate_events: Option<Arc<TruncateEvents>>,
     /// Tells this table's start from that of a job's other tables.
     pub(super) fingerprint: u32,
 }
@@ -89,6 +99,11 @@ impl SourceConfig {
         self.cut.is_none() && (self.begin == OffsetSpec::At(At::Earliest) || falls_back)
     }
 
+    /// Whether a mark and sweep of state repairs a gap in the changelog.
+    pub(super) fn may_sweep(&self, context: &SourceContext) -> bool {
+        self.is_sweepable && context.feature_level >= KAFKA_SWEEPS
+    }
+
     /// The group that offsets are committed to.
     pub(super) fn commit_group(&self) -> Option<&str> {
         self.group.as_deref().filter(|_| self.commits_offsets)
@@ -99,6 +114,8 @@ pub(crate) struct KafkaSource {
     pub(super) reading: Arc<SourceConfig>,
     pub(super) layout: RecordLayout,
     unread: Vec<usize>,
+    /// A format has `ignore-parse-errors`.
+    skips_bad_records: bool,
     snapshot_risk: SnapshotRisk,
     idle_timeout: Option<Duration>,
     on_event: bool,
@@ -188,6 +205,11 @@ impl KafkaSource {
             changelog: layout.changelog,
             trusts_retractions: layout.changelog == Changelog::Retract
                 && table.repeated_rows == RepeatedRows::Count,
+            needs_every_change: layout.changelog == Changelog::Retract
+                && table.partial_images != PartialImages::Harmless,
+            is_sweepable: table.resnapshot == ResnapshotEffect::Differences && table.dead_letter.is_none(),
+            truncate_events: table.truncate_events.clone(),
+            table: table.name.clone(),
             has_fetch_wait: ["properties.fetch.max.wait.ms", "properties.fetch.min.bytes"]
                 .iter()
                 .any(|key| options.text(key).is_some()),
@@ -203,6 +225,9 @@ impl KafkaSource {
             snapshot_risk: SnapshotRisk::of(table),
             layout,
             unread: table.unread.clone(),
+            skips_bad_records: (table.options.iter()).any(|(key, value)| {
+                key.ends_with(".ignore-parse-errors") && value.eq_ignore_ascii_case("true")
+            }),
             idle_timeout: options.value("scan.watermark.idle-timeout")?,
             on_event: options.choice("scan.watermark.emit.strategy", &["on-periodic", "on-event"])?
                 == "on-event",
@@ -254,7 +279,13 @@ impl Source for KafkaSource {
         restored: Vec<SplitState>,
     ) -> Result<Box<dyn SourceReader>, ConnectorError> {
         let snapshot_warning = self.snapshot_risk.warning(&context, !restored.is_empty());
-        let rows = RowAssembler::new(&self.layout, &self.unread, &context.wake, snapshot_warning);
+        let rows = RowAssembler::new(
+            &self.layout,
+            &self.unread,
+            &context.wake,
+            snapshot_warning,
+            self.skips_bad_records,
+        );
         Ok(Box::new(KafkaReader::new(
             &self.reading,
             rows,

@@ -2,6 +2,7 @@
 #![allow(clippy::unwrap_used)]
 
 mod broker;
+mod changelog_gaps;
 mod edits;
 mod growth;
 mod harness;

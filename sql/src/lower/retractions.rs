@@ -16,7 +16,9 @@ use holdfast_common::plan_rules::PlanRules;
 use holdfast_dataflow::connector::Changelog;
 use holdfast_dataflow::operator::ChangelogRole::*;
 use holdfast_dataflow::operator::{CallOutput, ChangelogRole, OperatorSpec, ResultKey};
-use holdfast_dataflow::retractions::{CalcByKey, InexactRetractions, RepeatedRows, RetractionRule};
+use holdfast_dataflow::retractions::{
+    CalcByKey, InexactRetractions, PartialImages, RepeatedRows, RetractionRule,
+};
 use std::sync::Arc;
 
 /// What the lowering knows of an operator beyond its specification.
@@ -70,6 +72,8 @@ struct RetractionNeeds {
     by_key: bool,
     /// They read nothing but the key, not even of `-U`.
     key_only: bool,
+    /// A `-D` with only the key removes its row, unless that has expired or precedes the job's start position.
+    key_suffices: bool,
     /// They are joins that forward the deletion of an unknown row to an upsert sink.
     forwards_deletes: bool,
     /// They end in upsert sinks with any key, which can take the retraction of a row that they never had.
@@ -95,6 +99,7 @@ pub(super) fn choose_rules(dag: &mut Dag, rules: PlanRules) -> Result<Vec<Option
         let of_all = of_consumers.reduce(|a, b| RetractionNeeds {
             by_key: a.by_key && b.by_key,
             key_only: a.key_only && b.key_only,
+            key_suffices: a.key_suffices && b.key_suffices,
             forwards_deletes: a.forwards_deletes && b.forwards_deletes,
             takes_unknown: a.takes_unknown && b.takes_unknown,
         });
@@ -110,6 +115,10 @@ pub(super) fn choose_rules(dag: &mut Dag, rules: PlanRules) -> Result<Vec<Option
     for (id, needs) in needs.into_iter().enumerate() {
         if let OperatorSpec::Source(source) = &mut dag.nodes[id].spec {
             source.table.retracts_by_key = needs.key_only;
+            source.table.partial_images = match source.changes && !needs.key_suffices {
+                true => PartialImages::Wrong,
+                false => PartialImages::Harmless,
+            };
             source.table.needs_order = needs_order[id];
             source.table.repeated_rows = repeated_rows[id];
         } else if dag.update_cause(&dag.nodes[id].inputs).is_some() {
@@ -332,6 +341,7 @@ fn needs_of(
         RetractionNeeds {
             by_key,
             key_only: by_key,
+            key_suffices: by_key,
             takes_unknown: true,
             ..RetractionNeeds::default()
         }
@@ -339,18 +349,29 @@ fn needs_of(
     match (role(node), dag.lineage(id)) {
         (Writes(table), OperatorLineage::UpsertSink) => ends_at(&table.primary_key),
         (Materializes(keys), _) => ends_at(keys),
-        (_, OperatorLineage::NormalizeForOtherKey | OperatorLineage::ExpiringNormalize) => {
-            RetractionNeeds::default()
-        }
+        (
+            _,
+            OperatorLineage::NormalizeForOtherKey
+            | OperatorLineage::ExpiringNormalize
+            | OperatorLineage::DiscardingSink,
+        ) => RetractionNeeds {
+            key_suffices: true,
+            ..RetractionNeeds::default()
+        },
         (Normalizes { .. }, _) => RetractionNeeds {
             key_only: true,
+            key_suffices: true,
             ..RetractionNeeds::default()
         },
-        (JoinsVersions, _) => RetractionNeeds {
-            key_only: (0..node.inputs.len())
-                .all(|index| node.inputs[index] != input || is_versions(node, index)),
-            ..RetractionNeeds::default()
-        },
+        (JoinsVersions, _) => {
+            let key_only =
+                (0..node.inputs.len()).all(|index| node.inputs[index] != input || is_versions(node, index));
+            RetractionNeeds {
+                key_only,
+                key_suffices: key_only,
+                ..RetractionNeeds::default()
+            }
+        }
         (Joins(spec), _) => {
             let mut indexes = (0..node.inputs.len()).filter(|index| node.inputs[*index] == input);
             let side = |index: usize| &spec.sides[node.exchange.of(index).0 as usize];
@@ -362,6 +383,10 @@ fn needs_of(
         (Projects | Enriches { .. } | Recalls(_), _) if changes[id].key.is_some() => RetractionNeeds {
             by_key: downstream.by_key,
             key_only: downstream.key_only && !changes[id].filters_values,
+            // A filter before a sink with the key lets every `-D` pass, and a Recall restores the values.
+            key_suffices: downstream.by_key
+                || downstream.key_suffices && !changes[id].filters_values
+                || matches!(role(node), Recalls(_)),
             forwards_deletes: downstream.forwards_deletes && picks_columns(dag.lineage(id)),
             takes_unknown: downstream.takes_unknown,
         },

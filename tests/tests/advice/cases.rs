@@ -167,7 +167,7 @@ pub const CASES: &[Case] = &[
     // Changes
     debezium("INT", r#"{"id":1,"value":7}"#, &["7"]),
     debezium("INT", r#"{"op":"u","before":null,"after":{"id":1,"value":7}}"#, &["7"]),
-    debezium("INT", r#"{"op":"d","before":{"id":1,"value":null}}"#, &[""]),
+    debezium("INT", r#"{"op":"d","before":{"id":1}}"#, &[""]),
     debezium("STRING", r#"{"op":"c","after":{"id":1,"value":"__debezium_unavailable_value"}}"#, &["__debezium_unavailable_value"]),
     debezium("DECIMAL(10, 2)", r#"{"op":"c","after":{"id":1,"value":"B88="}}"#, &["19.99"]),
     debezium("DECIMAL(10, 2)", r#"{"op":"c","after":{"id":1,"value":"1234"}}"#, &["-26588.24", "1234.00"]),

@@ -161,3 +161,35 @@ fn snapshot_rows_that_could_count_twice_are_reported() {
         );
     }
 }
+
+#[test]
+fn a_repeated_snapshot_and_a_delete_with_only_its_key_are_losses() {
+    let first = r#"{"op":"r","after":{"id":1,"n":1},"source":{"snapshot":"first"}}"#;
+    for (second, cause) in [
+        (first, "begins a snapshot"),
+        (r#"{"op":"d","before":{"id":1}}"#, "has only the key"),
+    ] {
+        let dir = TempDir::new().unwrap();
+        let path = dir.path().join("changes");
+        append(&path, &format!("{first}\n{second}\n"));
+        let options = [("path", path.to_str().unwrap()), ("format", "debezium-json")];
+        let mut table = test_table(
+            "filesystem",
+            &options,
+            &[("id", DataType::Int64), ("n", DataType::Int64)],
+        );
+        table.partial_images = holdfast_dataflow::retractions::PartialImages::Wrong;
+        let source = FileSource::new(&table, &Default::default()).unwrap();
+        let mut fixture = SourceHarness::new();
+        let error = fixture.error_of(&source, &[]);
+        assert!(
+            error.message.contains("line 2") && error.message.contains(cause),
+            "{error}"
+        );
+        fixture.accept(&error);
+        assert_eq!(
+            changes(&mut *fixture.open(&source, (0, 1), &[]).unwrap(), 9).len(),
+            2
+        );
+    }
+}

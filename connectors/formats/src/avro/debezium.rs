@@ -3,8 +3,11 @@
 use super::message::{AvroCodec, AvroDecoder, AvroEncoder};
 use crate::builder::batch::RowBatchBuilder;
 use crate::builder::column::{ColumnBuilder, ColumnValues};
+use crate::cdc::SnapshotRow;
+use crate::cdc::connect::SourceDatabase;
 use crate::cdc::envelope::{ChangeAction, DEBEZIUM};
 use crate::cdc::images::{self, Image, ImageOptions, ImageRules};
+use crate::cdc::partial_images::{FieldContent, ImageFields, ImageWriter};
 use crate::cdc::truncation::{SOURCE_FIELDS, TableName, TruncateRule, is_truncate};
 use crate::error::DecodeError;
 use crate::format::{Format, Medium};
@@ -28,8 +31,11 @@ const NAME: &str = "debezium-avro-confluent";
 const BEFORE: usize = 0;
 const AFTER: usize = 1;
 const OP: usize = 2;
-/// Only in the envelopes of a source that may apply truncate events.
+/// Only in the envelopes that are read.
 const SOURCE: usize = 3;
+/// The fields of `source` after those that name the table.
+const CONNECTOR: usize = SOURCE_FIELDS.len();
+const SNAPSHOT: usize = CONNECTOR + 1;
 
 pub(crate) struct DebeziumAvroFormat;
 
@@ -60,16 +66,16 @@ impl Format for DebeziumAvroFormat {
     fn message_factory(&self, spec: MessageSpec<'_>) -> Result<Arc<dyn MessageFactory>, ConnectorError> {
         let table = &spec.options.table().name;
         let confluent_options = spec.options.with_alias("avro-confluent", NAME);
-        let truncates = TruncateRule::of(spec.options);
-        let mut fields = envelope(&spec.schema).fields().to_vec();
-        if truncates.is_some() {
-            let source = nested::row(SOURCE_FIELDS.into_iter().map(|name| (name, DataType::Utf8)));
-            fields.push(Arc::new(Field::new("source", source, true)));
-        }
-        let envelopes = Arc::new(Schema::new(fields));
+        let written = envelope(&spec.schema);
+        let source_fields = SOURCE_FIELDS.into_iter().chain(["connector", "snapshot"]);
+        let source = nested::row(source_fields.map(|name| (name, DataType::Utf8)));
+        let mut fields = written.fields().to_vec();
+        fields.push(Arc::new(Field::new("source", source, true)));
+        let read = Arc::new(Schema::new(fields));
         Ok(Arc::new(DebeziumAvroFactory {
-            codec: AvroCodec::confluent(table, &confluent_options, &envelopes, spec.subject)?,
-            truncates,
+            reading: AvroCodec::confluent(table, &confluent_options, &read, None)?,
+            writing: AvroCodec::confluent(table, &confluent_options, &written, spec.subject)?,
+            truncates: TruncateRule::of(spec.options),
             images: ImageOptions::new(spec.options, Some(NAME))?,
             schema: spec.schema,
         }))
@@ -77,7 +83,8 @@ impl Format for DebeziumAvroFormat {
 }
 
 struct DebeziumAvroFactory {
-    codec: Arc<AvroCodec>,
+    reading: Arc<AvroCodec>,
+    writing: Arc<AvroCodec>,
     images: ImageOptions,
     truncates: Option<TruncateRule>,
     schema: SchemaRef,
@@ -86,7 +93,7 @@ struct DebeziumAvroFactory {
 impl MessageFactory for DebeziumAvroFactory {
     fn decoder(&self, unread: &[usize], wake: Wake) -> AnyDecoder {
         AnyDecoder::DebeziumAvro(DebeziumAvroDecoder {
-            envelopes: AvroDecoder::new(self.codec.clone(), &[], wake),
+            envelopes: AvroDecoder::new(self.reading.clone(), &[], wake),
             changes: ChangeExtractor::new(self.schema.clone(), self.images.clone(), unread),
             truncates: self.truncates.clone(),
         })
@@ -94,7 +101,7 @@ impl MessageFactory for DebeziumAvroFactory {
 
     fn encoder(&self, wake: Wake) -> Result<Box<dyn EncodeMessages>, ConnectorError> {
         Ok(Box::new(DebeziumAvroEncoder(AvroEncoder::new(
-            self.codec.clone(),
+            self.writing.clone(),
             wake,
         )?)))
     }
@@ -159,9 +166,13 @@ fn text_at(column: &ColumnBuilder, row: usize) -> &[u8] {
 
 /// The table that an envelope's `source` names.
 fn table_of(envelopes: &RowBatchBuilder, row: usize) -> TableName<'_> {
+    std::array::from_fn(|field| source_field(envelopes, field, row))
+}
+
+fn source_field(envelopes: &RowBatchBuilder, field: usize, row: usize) -> &[u8] {
     match &envelopes.columns[SOURCE].values {
-        ColumnValues::Nested(source) => std::array::from_fn(|index| text_at(&source.columns[index], row)),
-        _ => Default::default(),
+        ColumnValues::Nested(source) => text_at(&source.columns[field], row),
+        _ => &[],
     }
 }
 
@@ -283,9 +294,15 @@ impl ChangeExtractor {
             (ChangeAction::Update, None, _) if self.rules.retracts_by_key() => {
                 &[(AFTER, RowKind::UpdateBefore), (AFTER, RowKind::UpdateAfter)]
             }
-            (_, None, _) => return Err(images::incomplete_before("is missing")),
+            (_, None, _) => return Err(self.rules.incomplete_before("is missing")),
         };
-        let looks_partial = before.map_or(Ok(false), |before| self.check_before(before))?;
+        if action == ChangeAction::Update {
+            self.rules.has_full_identity.set(before.is_some());
+        }
+        before.map_or(Ok(()), |before| self.check_before(before))?;
+        let misses_row = action == ChangeAction::Delete
+            && before
+                .is_some_and(|before| self.misses_row(before, source_field(envelopes, CONNECTOR, newest)));
         if let Some(after) = after {
             self.check_not_null(after, |_| true)?;
             let row = self.positions.len() + halves.len() - 1;
@@ -293,33 +310,53 @@ impl ChangeExtractor {
             self.restored
                 .extend(unchanged.into_iter().map(|column| (row, column)));
         }
-        if looks_partial {
-            envelopes.warning(images::PARTIAL_BEFORE, images::partial_before);
+        if misses_row {
+            self.rules.report_partial_before(envelopes);
         }
         envelopes.snapshot_rows += u64::from(is_snapshot);
-        envelopes.snapshot_part = is_snapshot.then_some(crate::SnapshotPart::Further);
+        envelopes.snapshot_row = is_snapshot.then(|| {
+            SnapshotRow::new(
+                source_field(envelopes, SNAPSHOT, newest),
+                table_of(envelopes, newest),
+            )
+        });
         self.positions
             .extend(halves.iter().map(|(half, _)| (*half, newest)));
         self.kinds.extend(halves.iter().map(|(_, kind)| kind));
         Ok(())
     }
 
-    /// Rejects a `before` that the query cannot use. Returns whether an accepted one looks incomplete.
-    fn check_before(&self, before: Image<'_>) -> Result<bool, DecodeError> {
+    /// Rejects a `before` that the query cannot use.
+    fn check_before(&self, before: Image<'_>) -> Result<(), DecodeError> {
         self.check_not_null(before, |column| self.rules.key.contains(&column))?;
         if self.rules.needs_whole_before() {
             self.check_not_null(before, |_| true)
-                .map_err(|_| images::incomplete_before("lacks a NOT NULL column"))?;
+                .map_err(|_| self.rules.incomplete_before("lacks a NOT NULL column"))?;
             self.rules.check_before(before)?;
-        } else if !self.rules.has_blank_key(before) {
-            return Ok(false);
         }
-        let others = || {
-            let named = self.table.fields().iter().zip(before.columns);
-            named.filter(|(field, _)| !self.rules.is_key(field.name().as_bytes()))
+        Ok(())
+    }
+
+    /// Whether a delete would miss its row. `connector` is that field of its `source`.
+    fn misses_row(&self, before: Image<'_>, connector: &[u8]) -> bool {
+        let has_blank_key = self.rules.has_blank_key(before);
+        if !self.rules.trusts_before() && !has_blank_key {
+            return false;
+        }
+        let writer = match SourceDatabase::of_connector(connector) {
+            SourceDatabase::Postgres => ImageWriter::Postgres,
+            _ => ImageWriter::OmitsFields,
         };
-        let blanks = others().filter(|(_, column)| images::is_blank(column, before.row));
-        Ok(self.rules.looks_partial(blanks.count(), others().count(), true))
+        let content = |column: &ColumnBuilder| match column.values {
+            _ if images::is_null(column, before.row) => FieldContent::Null,
+            _ if !images::is_blank(column, before.row) => FieldContent::Value,
+            ColumnValues::I16(_) | ColumnValues::I32(_) | ColumnValues::I64(_) => FieldContent::Zero,
+            _ => FieldContent::Empty,
+        };
+        let named = self.table.fields().iter().zip(before.columns);
+        let others = named.filter(|(field, _)| !self.rules.is_key(field.name().as_bytes()));
+        let fields = ImageFields::of(others.map(|(_, column)| content(column)), self.rules.has_key());
+        self.rules.misses_row(&fields, writer, has_blank_key)
     }
 
     fn check_not_null(&self, image: Image<'_>, counts: impl Fn(usize) -> bool) -> Result<(), DecodeError> {

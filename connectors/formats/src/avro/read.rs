@@ -30,7 +30,10 @@ enum ReadStep {
     Simple(Type, String),
     Connect(ConnectStep),
     /// An integer into a floating-point column, by Avro's rules of promotion.
-    Promoted,
+    Promoted {
+        /// Its union has a floating-point branch, so no column type holds all values, and the table has not asked for rounding.
+        must_be_exact: bool,
+    },
     Union(Vec<ReadStep>),
     Record(Vec<FieldStep>),
     /// An array's element, or a map's key and value.
@@ -181,7 +184,16 @@ impl Resolver<'_> {
                 let steps = branches
                     .iter()
                     .map(|branch| self.step(writer, *branch, declared, column, unread));
-                ReadStep::Union(steps.collect::<Result<_, _>>()?)
+                let mut steps: Vec<ReadStep> = steps.collect::<Result<_, _>>()?;
+                let has_floats = branches
+                    .iter()
+                    .any(|branch| matches!(writer[*branch], Type::Float | Type::Double));
+                for step in &mut steps {
+                    if let ReadStep::Promoted { must_be_exact } = step {
+                        *must_be_exact = has_floats;
+                    }
+                }
+                ReadStep::Union(steps)
             }
             (Type::Record(fields), DataType::Struct(_), columns) => {
                 ReadStep::Record(self.fields(writer, fields, declared_fields, columns, unread)?)
@@ -199,7 +211,7 @@ impl Resolver<'_> {
             ]),
             (Type::Int(_) | Type::Long(_), DataType::Float32 | DataType::Float64, _) => {
                 self.may_assume = true;
-                ReadStep::Promoted
+                ReadStep::Promoted { must_be_exact: false }
             }
             (other, ..) => ReadStep::Simple(other.clone(), writer.name(id).to_owned()),
         })
@@ -312,15 +324,15 @@ fn value(step: &ReadStep, input: &mut AvroInput<'_>, column: &mut ColumnBuilder)
             }
             nested.end_value();
         }
-        (ReadStep::Promoted, ColumnValues::F32(values)) => {
+        (ReadStep::Promoted { must_be_exact }, ColumnValues::F32(values)) => {
             let number = input.long().map_err(broken)?;
             values.push(number as f32);
-            check_promotion(number, f64::from(number as f32), column);
+            check_promotion(number, f64::from(number as f32), *must_be_exact, column)?;
         }
-        (ReadStep::Promoted, ColumnValues::F64(values)) => {
+        (ReadStep::Promoted { must_be_exact }, ColumnValues::F64(values)) => {
             let number = input.long().map_err(broken)?;
             values.push(number as f64);
-            check_promotion(number, number as f64, column);
+            check_promotion(number, number as f64, *must_be_exact, column)?;
         }
         (ReadStep::Simple(Type::Null, _), _) => column.null()?,
         (ReadStep::Connect(step), _) => step.read(input, column)?,
@@ -343,10 +355,24 @@ fn value(step: &ReadStep, input: &mut AvroInput<'_>, column: &mut ColumnBuilder)
     Ok(())
 }
 
-fn check_promotion(number: i64, promoted: f64, column: &mut ColumnBuilder) {
-    if promoted as i128 != i128::from(number) {
-        column.encoding.assumption = Some(Assumption::RoundedInteger);
+fn check_promotion(
+    number: i64,
+    promoted: f64,
+    must_be_exact: bool,
+    column: &mut ColumnBuilder,
+) -> Result<(), DecodeError> {
+    if promoted as i128 == i128::from(number) {
+        return Ok(());
     }
+    if must_be_exact {
+        return Err(DecodeError::InvalidValue(format!(
+            "column '{}': the integer {number} of a union with floating-point numbers would be rounded; write the field with one \
+             numeric type",
+            column.name
+        )));
+    }
+    column.encoding.assumption = Some(Assumption::RoundedInteger);
+    Ok(())
 }
 
 /// Appends a value; `None` if it does not fit the column.

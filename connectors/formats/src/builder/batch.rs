@@ -5,7 +5,7 @@ use super::column::ColumnBuilder;
 use super::nested::{self, IgnoredErrors};
 use crate::cdc::connect;
 use crate::error::DecodeError;
-use crate::{DecodeWarning, RowLines};
+use crate::{DecodeLoss, DecodeWarning, RowLines};
 use arrow::array::ArrayRef;
 use arrow::datatypes::{DataType, Schema, SchemaRef, TimeUnit};
 use arrow::error::ArrowError;
@@ -81,8 +81,10 @@ pub struct RowBatchBuilder {
     pub(crate) kinds: Vec<RowKind>,
     /// Rows that may belong to a database's snapshot, since the reader last asked.
     pub(crate) snapshot_rows: u64,
-    /// Of the last such row, if it is of Debezium's initial snapshot.
-    pub(crate) snapshot_part: Option<crate::cdc::SnapshotPart>,
+    /// The last row that its message declares as part of a snapshot.
+    pub(crate) snapshot_row: Option<crate::cdc::SnapshotRow>,
+    /// The line of the first row of a snapshot that follows earlier rows of its table, since the reader of files last asked.
+    pub(crate) repeated_snapshot_line: Option<u64>,
     /// Whether the record of a file at which decoding has last stopped is a truncate event.
     pub(crate) is_at_truncate_event: bool,
     /// Line of the current record, for warnings.
@@ -93,6 +95,7 @@ pub struct RowBatchBuilder {
     /// Records with errors, dropped or not.
     bad_records: u64,
     warnings: Vec<DecodeWarning>,
+    pub(crate) losses: Vec<DecodeLoss>,
     /// The rows may be Debezium's without their envelope.
     pub(crate) reports_placeholders: bool,
 }
@@ -114,13 +117,15 @@ impl RowBatchBuilder {
             rows: 0,
             kinds: Vec::new(),
             snapshot_rows: 0,
-            snapshot_part: None,
+            snapshot_row: None,
+            repeated_snapshot_line: None,
             is_at_truncate_event: false,
             line: 1,
             row_lines: RowLines::default(),
             has_ignored_error: false,
             bad_records: 0,
             warnings: Vec::new(),
+            losses: Vec::new(),
             reports_placeholders: false,
         }
     }
@@ -243,12 +248,33 @@ impl RowBatchBuilder {
         }
     }
 
+    /// Notes a loss at the current record, unless the batch has that loss already.
+    #[cold]
+    pub(crate) fn loss(&mut self, kind: &'static str, column: &str, message: impl FnOnce() -> String) {
+        if !self
+            .losses
+            .iter()
+            .any(|loss| loss.kind == kind && loss.column == column)
+        {
+            self.losses.push(DecodeLoss {
+                kind,
+                column: column.to_owned(),
+                line: self.line,
+                message: message(),
+            });
+        }
+    }
+
     /// Reports what was assumed of the current record's values.
     pub(crate) fn report_assumptions(&mut self) {
         let mut columns = std::mem::take(&mut self.columns);
         connect::for_each_column(&mut columns, &mut |column| {
             if let Some(assumption) = column.encoding.assumption.take() {
-                self.warning(assumption.what(), || assumption.explain(&column.name));
+                let explain = || assumption.explain(&column.name);
+                match assumption.is_guess() {
+                    true => self.loss(assumption.what(), &column.name, explain),
+                    false => self.warning(assumption.what(), explain),
+                }
             }
         });
         self.columns = columns;

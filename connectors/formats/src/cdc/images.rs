@@ -4,14 +4,18 @@
 //! the key and NULL, zero or the column's default elsewhere. A long value that an update leaves alone (TOAST) is sent as a
 //! placeholder.
 
+use super::partial_images::{ImageFields, ImageWriter};
 use crate::builder::batch::RowBatchBuilder;
 use crate::builder::column::{ColumnBuilder, ColumnValues};
+use crate::builder::warning::UPDATE_JOB;
 use crate::error::DecodeError;
 use crate::json::names::are_similar;
 use arrow::datatypes::Schema;
 use holdfast_dataflow::connector::ConnectorError;
 use holdfast_dataflow::options::Options;
+use holdfast_dataflow::retractions::PartialImages;
 use md5::{Digest, Md5};
+use std::cell::Cell;
 
 /// Debezium's default `unavailable.value.placeholder`.
 const PLACEHOLDER: &[u8] = b"__debezium_unavailable_value";
@@ -21,25 +25,14 @@ pub(crate) const PLACEHOLDER_OPTION: &str = "unavailable-value.mode";
 /// The option that names another placeholder.
 pub(crate) const CUSTOM_PLACEHOLDER_OPTION: &str = "unavailable-value.placeholder";
 
-/// The warning for a `before` that looks incomplete, in a query that needs all of it.
-pub(crate) const PARTIAL_BEFORE: &str =
-    "deletes and updates whose 'before' seems to contain only the key, so results may keep the old row";
+/// The loss of a `before` that is incomplete, in a query that needs all of it.
+const PARTIAL_BEFORE: &str = "deletes and updates whose 'before' has only the key";
+/// The loss of a change without a column that earlier ones had.
+pub(crate) const LOST_COLUMNS: &str = "changes that lack a column, which was set to NULL";
 
 /// How a table gets complete retractions.
 const REMEDY: &str = "with PostgreSQL run ALTER TABLE … REPLICA IDENTITY FULL, or give the table its PRIMARY KEY \
     and SET 'table.exec.source.cdc-events-duplicate' = 'true'";
-
-/// Why a change cannot be retracted. `what` its 'before' is or lacks.
-pub(crate) fn incomplete_before(what: &str) -> DecodeError {
-    DecodeError::InvalidChange(format!(
-        "the message updates or deletes a row, but its 'before' {what}; {REMEDY}"
-    ))
-}
-
-/// The example of [`PARTIAL_BEFORE`].
-pub(crate) fn partial_before() -> String {
-    incomplete_before("has NULL, zero or empty values in the other columns").to_string()
-}
 
 /// What Debezium sends for an unchanged TOAST value.
 #[derive(Debug, Clone)]
@@ -126,6 +119,7 @@ impl ToastPlaceholder {
 pub(crate) struct ImageOptions {
     key: Vec<String>,
     retracts_by_key: bool,
+    partial_images: PartialImages,
     /// The option that keeps placeholders, as the table spells it; `None` if placeholders are ordinary values.
     placeholder_option: Option<String>,
     placeholder: ToastPlaceholder,
@@ -151,6 +145,7 @@ impl ImageOptions {
         Ok(Self {
             key: table.primary_key.iter().map(name).collect(),
             retracts_by_key: table.retracts_by_key && !table.primary_key.is_empty(),
+            partial_images: table.partial_images,
             placeholder_option,
             placeholder,
         })
@@ -170,6 +165,8 @@ pub(crate) struct ImageRules {
     pub others: Vec<usize>,
     /// Those of a type that has a placeholder.
     toastable: Vec<usize>,
+    /// The last update had a `before`, which PostgreSQL logs only with `REPLICA IDENTITY FULL`.
+    pub has_full_identity: Cell<bool>,
 }
 
 impl ImageRules {
@@ -183,6 +180,7 @@ impl ImageRules {
         };
         Self {
             toastable: key.iter().chain(&others).copied().filter(is_toastable).collect(),
+            has_full_identity: Cell::new(false),
             options,
             key,
             others,
@@ -219,7 +217,7 @@ impl ImageRules {
         })
     }
 
-    fn has_key(&self) -> bool {
+    pub(crate) fn has_key(&self) -> bool {
         !self.options.key.is_empty()
     }
 
@@ -248,7 +246,7 @@ impl ImageRules {
     pub(crate) fn check_before(&self, before: Image<'_>) -> Result<(), DecodeError> {
         match self.retracts_by_key() || self.placeholders(before).is_empty() {
             true => Ok(()),
-            false => Err(incomplete_before("has Debezium's placeholder for a TOAST value")),
+            false => Err(self.incomplete_before("has Debezium's placeholder for a TOAST value")),
         }
     }
 
@@ -277,17 +275,51 @@ impl ImageRules {
         }
     }
 
-    /// Whether a `before` looks as if it held only the key, given how many of its `fields` outside the declared key are NULL
-    /// or zero. Columns with a default have that instead, so for PostgreSQL half of them are enough.
-    pub(crate) fn looks_partial(&self, blanks: usize, fields: usize, may_be_postgres: bool) -> bool {
-        let others = fields.saturating_sub(usize::from(!self.has_key()));
-        blanks > 0
-            && blanks
-                >= if may_be_postgres {
-                    others.div_ceil(2)
-                } else {
-                    others
-                }
+    /// Why a change cannot be retracted. `what` its 'before' is or lacks.
+    #[cold]
+    pub(crate) fn incomplete_before(&self, what: &str) -> DecodeError {
+        let remedy = match self.options.partial_images {
+            PartialImages::WrongInOutdatedPlan => format!(
+                "the job has the plan of an earlier release, which needs the whole row; to compute its state again from the \
+                 start of the sources, run `{UPDATE_JOB} FILE.sql --reset-state --allow-non-restored-state` with the job's script"
+            ),
+            _ => REMEDY.to_owned(),
+        };
+        DecodeError::InvalidChange(format!(
+            "the message updates or deletes a row, but its 'before' {what}; {remedy}"
+        ))
+    }
+
+    /// Whether the row of a `before` with only the key would stay in the result.
+    pub(crate) fn trusts_before(&self) -> bool {
+        self.options.partial_images != PartialImages::Harmless && self.needs_whole_before()
+    }
+
+    /// Whether a delete would miss its row. `has_blank_key` is [`Self::has_blank_key`] of its `before`.
+    pub(crate) fn misses_row(&self, fields: &ImageFields, writer: ImageWriter, has_blank_key: bool) -> bool {
+        let writer = match (writer, self.options.partial_images) {
+            // Today's plan takes any image, so an update ends the doubt for good.
+            (ImageWriter::OmitsFields, PartialImages::WrongInOutdatedPlan) => ImageWriter::WritesNulls,
+            _ => writer,
+        };
+        let is_sparse = fields.are_mostly_blank(writer) && !self.has_full_identity.get();
+        match self.trusts_before() {
+            true => is_sparse || fields.are_all_blank(writer),
+            false => is_sparse && has_blank_key,
+        }
+    }
+
+    /// Notes the loss of a retraction that would miss its row.
+    #[cold]
+    pub(crate) fn report_partial_before(&self, columns: &mut RowBatchBuilder) {
+        columns.loss(PARTIAL_BEFORE, "", || {
+            let finding = match self.trusts_before() {
+                true => "has only the key, so the old row would stay in the result",
+                false => "lacks the declared PRIMARY KEY, so the old row would stay in the result",
+            };
+            let error = self.incomplete_before(finding);
+            format!("{error}; if the row really had no other values, accept this loss, once for the table")
+        });
     }
 }
 

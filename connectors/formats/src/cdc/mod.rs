@@ -4,6 +4,7 @@
 pub(crate) mod connect;
 pub(crate) mod envelope;
 pub(crate) mod images;
+pub(crate) mod partial_images;
 pub(crate) mod reader;
 pub(crate) mod truncation;
 
@@ -30,15 +31,42 @@ pub(crate) const OPTIONS: OptionTable = option_table! { "cdc-formats":
         "The source reads only messages whose whole database or table name matches this regular expression.";
 };
 
-/// A row's place in an initial snapshot of Debezium.
+/// A row's place in a snapshot of its table, by Debezium's `source.snapshot`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum SnapshotPart {
     /// The first row of its table.
     First,
-    /// A later row, or one whose message does not say.
+    /// A later row. Before version 2.0, Debezium marks the first row so too.
     Further,
     /// The last row of its table.
     Last,
+    /// The snapshot may be partial, and changes go on beside it: an incremental one, or Maxwell's bootstrap.
+    Unmarked,
+}
+
+/// A row that its message declares as part of a snapshot.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct SnapshotRow {
+    pub part: SnapshotPart,
+    /// A hash of the names of its server and table. Checkpoints store it.
+    pub table: u32,
+}
+
+impl SnapshotRow {
+    /// `mark` is Debezium's `source.snapshot`.
+    pub(crate) fn new(mark: &[u8], table: truncation::TableName<'_>) -> Self {
+        let part = match mark {
+            b"first" | b"first_in_data_collection" => SnapshotPart::First,
+            b"true" => SnapshotPart::Further,
+            b"last" | b"last_in_data_collection" => SnapshotPart::Last,
+            _ => SnapshotPart::Unmarked,
+        };
+        let hash = |seed, name: &[u8]| xxhash_rust::xxh3::xxh3_64_with_seed(name, seed);
+        Self {
+            part,
+            table: table.into_iter().fold(0, hash) as u32,
+        }
+    }
 }
 
 impl Format for &'static Envelope {

@@ -1,10 +1,11 @@
 //! Reads the envelope of a change event, and passes its rows to the JSON decoder with their row kinds. Pure.
 
-use super::SnapshotPart;
 use super::connect::{self, ConnectSchemas, SourceDatabase, ValueEncoding};
 use super::envelope::{CdcDialect, ChangeAction, EnvelopeBody, EnvelopeOptions, MetadataType};
 use super::images::{self, Image, ImageRules};
-use super::truncation::{TruncateRule, is_truncate, text_of};
+use super::partial_images::{FieldContent, ImageFields, ImageWriter};
+use super::truncation::{TruncateRule, is_truncate, table_of, text_of};
+use super::{SnapshotPart, SnapshotRow};
 use crate::builder::column::ColumnValues;
 use crate::builder::nested::inner_fields;
 use crate::error::DecodeError;
@@ -14,6 +15,7 @@ use crate::json::object::{JsonObjectReader, JsonValue, ObjectError, members};
 use arrow::datatypes::{DataType, FieldRef, Schema, TimeUnit};
 use holdfast_dataflow::connector::RowKind;
 use holdfast_dataflow::text::{Leniency, time};
+use std::cell::Cell;
 
 /// Indexes among the fields that are read. Those of `*.include` and of metadata follow.
 const ACTION: usize = 0;
@@ -27,6 +29,7 @@ const SOURCE: usize = 5;
 const FIELDS_MAX: usize = 12;
 const FULL_IMAGES: &str =
     "MySQL has not logged whole rows; set binlog_row_image = FULL, and send the table's rows again";
+const ALL_COLUMNS: &str = "GoldenGate has left out unchanged columns; make the database log all columns";
 
 pub(crate) struct EnvelopeReader {
     options: EnvelopeOptions,
@@ -36,6 +39,12 @@ pub(crate) struct EnvelopeReader {
     schemas: ConnectSchemas,
     /// The table has a column whose encoding depends on the message's writer: `TIME` for Debezium, `BYTES` for Canal.
     depends_on_writer: bool,
+    /// A row has had every column that the query reads, so none of them is newer than the later messages.
+    has_had_all_columns: Cell<bool>,
+    /// Whether a message has had rows.
+    has_read_changes: bool,
+    /// [`SnapshotRow::table`] of the first snapshot.
+    snapshot_table: Option<u32>,
     /// Buffer for a row that is put together.
     merged: Vec<u8>,
 }
@@ -87,6 +96,9 @@ impl EnvelopeReader {
             },
             options,
             names,
+            has_had_all_columns: Cell::new(false),
+            has_read_changes: false,
+            snapshot_table: None,
             merged: Vec::new(),
         }
     }
@@ -243,23 +255,44 @@ impl EnvelopeReader {
         let is_minimal = match action {
             // The binlog has only updates that change a value, whose old one a full image has.
             ChangeAction::Update => {
-                is_canal && (lacks_key || object(old).is_none_or(|old| inner(old).is_empty()))
+                (is_canal && lacks_key) || object(old).is_none_or(|old| inner(old).is_empty())
             }
             ChangeAction::Delete if !lacks_key && !self.rules.needs_whole_before() => return changed,
+            ChangeAction::Delete if !lacks_key && key_fields == members(data).count() && !has_types => {
+                if self.rules.trusts_before() {
+                    self.rules.report_partial_before(&mut rows.columns);
+                }
+                return changed;
+            }
             ChangeAction::Delete => has_types && key_fields == members(data).count(),
             _ if has_types => false,
             _ => return changed,
         };
+        if is_minimal && action == ChangeAction::Delete && !lacks_key {
+            let reason = self.rules.incomplete_before("has only the key");
+            return Err(ObjectError::Rejected(reason.with_advice(FULL_IMAGES)));
+        }
         if is_minimal {
             return Err(ObjectError::Rejected(DecodeError::InvalidChange(format!(
                 "the message's 'data' lacks columns that the query reads; {FULL_IMAGES}"
             ))));
         }
-        rows.columns.warning(
-            "changes whose 'data' lacks columns, which were set to NULL",
-            || format!("unless the database's table lacks them too, {FULL_IMAGES}"),
-        );
+        self.report_missing_columns(FULL_IMAGES, rows);
         changed
+    }
+
+    /// A change lacks a column that the query reads. Until a row has had that column, it may be newer than the message.
+    #[cold]
+    fn report_missing_columns(&self, cause: &str, rows: &mut JsonDecoder) {
+        let advice = format!("unless the database's table lacks the column too, {cause}");
+        match self.has_had_all_columns.get() {
+            true => rows.columns.loss(images::LOST_COLUMNS, "", || {
+                format!("a change lacks a column that earlier rows had, so it would be NULL; {advice}")
+            }),
+            false => rows
+                .columns
+                .warning("changes without a column that no row has had yet", || advice),
+        }
     }
 
     /// What happens to one row.
@@ -277,11 +310,15 @@ impl EnvelopeReader {
                 self.names[NEW]
             )))
         };
-        let no_before = || ObjectError::Rejected(images::incomplete_before("is missing"));
+        let no_before = || ObjectError::Rejected(self.rules.incomplete_before("is missing"));
         let new = object(new).ok_or_else(lacking);
         let has_images = self.options.envelope.body == EnvelopeBody::BeforeAndAfter;
         // GoldenGate writes an empty `before` where the old values are not logged.
         let old = object(old).filter(|old| !inner(old).is_empty());
+        if action == ChangeAction::Update {
+            self.rules.has_full_identity.set(old.is_some());
+        }
+        let follows_rows = std::mem::replace(&mut self.has_read_changes, true);
         match (action, old) {
             (ChangeAction::Nothing, _) => Ok(()),
             (ChangeAction::Insert, _) => {
@@ -290,8 +327,20 @@ impl EnvelopeReader {
                 let is_snapshot =
                     matches!(parts[ACTION], Some(JsonValue::Text(op_code)) if op_code == snapshot_op);
                 rows.columns.snapshot_rows += u64::from(is_snapshot);
-                if is_snapshot && self.options.envelope.dialect == CdcDialect::Debezium {
-                    rows.columns.snapshot_part = snapshot_part(parts);
+                if is_snapshot
+                    && matches!(
+                        self.options.envelope.dialect,
+                        CdcDialect::Debezium | CdcDialect::Maxwell
+                    )
+                {
+                    let row = snapshot_row(parts);
+                    rows.columns.snapshot_row = Some(row);
+                    let is_same_table = *self.snapshot_table.get_or_insert(row.table) == row.table;
+                    if row.part == SnapshotPart::First && follows_rows && is_same_table {
+                        rows.columns
+                            .repeated_snapshot_line
+                            .get_or_insert(rows.columns.line);
+                    }
                 }
                 Ok(())
             }
@@ -341,9 +390,8 @@ impl EnvelopeReader {
         }
         rows.columns.truncate(first);
         merge(merged, old, new);
-        if self.rules.needs_whole_before() && members(old).count() < members(new).count() {
-            rows.columns
-                .warning(images::PARTIAL_BEFORE, images::partial_before);
+        if self.rules.trusts_before() && members(old).count() < members(new).count() {
+            self.rules.report_partial_before(&mut rows.columns);
         }
         let before_length = merged.len();
         merge(merged, new, old);
@@ -351,10 +399,7 @@ impl EnvelopeReader {
         let missing = rows.missing_fields;
         self.update(before, after, parts, rows)?;
         if rows.missing_fields > missing {
-            rows.columns.warning(
-                "updates that lack a column in both images, which was set to NULL",
-                || "GoldenGate sends unchanged columns only if the database logs all columns".to_owned(),
-            );
+            self.report_missing_columns(ALL_COLUMNS, rows);
         }
         Ok(())
     }
@@ -388,28 +433,19 @@ impl EnvelopeReader {
         if let Err(error) = self.fill(object, parts, rows) {
             self.fill_key_only(object, parts, rows).map_err(|_| error)?;
             if !self.rules.retracts_by_key() {
-                return Err(ObjectError::Rejected(images::incomplete_before(
-                    "lacks a NOT NULL column",
-                )));
+                return Err(ObjectError::Rejected(
+                    self.rules.incomplete_before("lacks a NOT NULL column"),
+                ));
             }
         }
         self.rules
             .check_before(image(rows, row))
             .map_err(ObjectError::Rejected)?;
-        let may_be_wrong = self.rules.needs_whole_before()
-            || (kind == RowKind::Delete && self.rules.has_blank_key(image(rows, row)));
-        if may_be_wrong && self.options.envelope.body == EnvelopeBody::BeforeAndAfter {
-            // An update's `before` is mostly complete or absent, and its decoded columns are quicker to look at.
-            let is_blank = |index: &usize| images::is_blank(&rows.columns.columns[*index], row);
-            let missing = usize::try_from(rows.missing_fields - missing).unwrap_or(usize::MAX);
-            let may_be_partial =
-                kind == RowKind::Delete || missing > 0 || self.rules.others.iter().all(is_blank);
-            let names_fewer = |after: &[u8]| members(object).count() < members(after).count();
-            let lacks_columns = missing > 0 && self::object(parts[NEW]).is_some_and(names_fewer);
-            if lacks_columns || (may_be_partial && self.looks_partial(object, missing, parts)) {
-                rows.columns
-                    .warning(images::PARTIAL_BEFORE, images::partial_before);
-            }
+        let missing = usize::try_from(rows.missing_fields - missing).unwrap_or(0);
+        if self.options.envelope.body == EnvelopeBody::BeforeAndAfter
+            && self.misses_row(object, missing, kind, parts, image(rows, row))
+        {
+            self.rules.report_partial_before(&mut rows.columns);
         }
         rows.columns.end_change(kind);
         Ok(())
@@ -435,15 +471,37 @@ impl EnvelopeReader {
         result
     }
 
-    /// Looks at all of the message's fields, also those that the query does not read.
-    fn looks_partial(&self, before: &[u8], missing: usize, parts: &EnvelopeParts<'_>) -> bool {
-        let (mut blanks, mut fields) = (missing, missing);
-        for (_, value) in members(before).filter(|(name, _)| !self.rules.is_key(name)) {
-            fields += 1;
-            blanks += usize::from(is_blank(value));
+    /// Whether a `before` that lacks `missing` columns of the query would miss its row.
+    fn misses_row(
+        &self,
+        before: &[u8],
+        missing: usize,
+        kind: RowKind,
+        parts: &EnvelopeParts<'_>,
+        decoded: Image<'_>,
+    ) -> bool {
+        if kind == RowKind::UpdateBefore {
+            // Debezium has no `before` in an update whose old values were not logged. GoldenGate's images are merged first.
+            let names_fewer = |after: &[u8]| members(before).count() < members(after).count();
+            return missing > 0
+                && self.rules.trusts_before()
+                && self.options.envelope.dialect == CdcDialect::Debezium
+                && object(parts[NEW]).is_some_and(names_fewer);
         }
-        self.rules.looks_partial(blanks, fields, false)
-            || (self.rules.looks_partial(blanks, fields, true) && database(parts) == SourceDatabase::Postgres)
+        let has_blank_key = self.rules.has_blank_key(decoded);
+        if !self.rules.trusts_before() && !has_blank_key {
+            return false;
+        }
+        let writer = match (self.options.envelope.dialect, database(parts)) {
+            (CdcDialect::Debezium, SourceDatabase::Postgres) => ImageWriter::Postgres,
+            _ => ImageWriter::OmitsFields,
+        };
+        let present = members(before).filter(|(name, _)| !self.rules.is_key(name));
+        let contents = present
+            .map(|(_, value)| content(value))
+            .chain(std::iter::repeat_n(FieldContent::Absent, missing));
+        let fields = ImageFields::of(contents, self.rules.has_key());
+        self.rules.misses_row(&fields, writer, has_blank_key)
     }
 
     /// Appends an inserted row, or the new row of an update whose `before` is the last row.
@@ -455,7 +513,11 @@ impl EnvelopeReader {
         rows: &mut JsonDecoder,
     ) -> Result<(), ObjectError> {
         let row = rows.columns.rows();
+        let missing = rows.missing_fields;
         self.fill(object, parts, rows)?;
+        if rows.missing_fields == missing {
+            self.has_had_all_columns.set(true);
+        }
         let old = before.map(|_| image(rows, row - 1));
         let unchanged = self
             .rules
@@ -515,23 +577,25 @@ fn database(parts: &EnvelopeParts<'_>) -> SourceDatabase {
     }
 }
 
-/// `None` of an incremental snapshot, beside which the changes go on.
-fn snapshot_part(parts: &EnvelopeParts<'_>) -> Option<SnapshotPart> {
-    match object(parts[SOURCE]).map(|source| member(source, b"snapshot")) {
-        Some(JsonValue::Text(b"incremental")) => None,
-        Some(JsonValue::Text(b"first" | b"first_in_data_collection")) => Some(SnapshotPart::First),
-        Some(JsonValue::Text(b"last" | b"last_in_data_collection")) => Some(SnapshotPart::Last),
-        _ => Some(SnapshotPart::Further),
-    }
+fn snapshot_row(parts: &EnvelopeParts<'_>) -> SnapshotRow {
+    let source = object(parts[SOURCE]).unwrap_or(b"{}");
+    let mark = match member(source, b"snapshot") {
+        JsonValue::Boolean(mark) => mark,
+        other => text_of(other),
+    };
+    SnapshotRow::new(mark, table_of(source))
 }
 
-/// Whether a value is NULL, or what Debezium writes for a `NOT NULL` column that the database has not logged.
-fn is_blank(value: JsonValue<'_>) -> bool {
+/// The zeros are what Debezium writes for a `NOT NULL` column that the database has not logged.
+fn content(value: JsonValue<'_>) -> FieldContent {
     match value {
-        JsonValue::Null | JsonValue::Boolean(b"false") | JsonValue::Number(b"0" | b"0.0", _) => true,
-        JsonValue::Text(text) => matches!(text, b"" | b"AA==" | b"0" | b"1970-01-01T00:00:00Z"),
-        JsonValue::Nested(nested) => inner(nested).is_empty(),
-        _ => false,
+        JsonValue::Null => FieldContent::Null,
+        JsonValue::Number(b"0", _) => FieldContent::Zero,
+        JsonValue::Boolean(b"false")
+        | JsonValue::Number(b"0.0", _)
+        | JsonValue::Text(b"" | b"AA==" | b"0" | b"1970-01-01T00:00:00Z") => FieldContent::Empty,
+        JsonValue::Nested(nested) if inner(nested).is_empty() => FieldContent::Empty,
+        _ => FieldContent::Value,
     }
 }
 

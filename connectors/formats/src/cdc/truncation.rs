@@ -26,6 +26,17 @@ pub(crate) fn text_of(value: JsonValue<'_>) -> &[u8] {
     }
 }
 
+/// The table in the JSON object `source` of Debezium.
+pub(crate) fn table_of(source: &[u8]) -> TableName<'_> {
+    let mut name: TableName<'_> = Default::default();
+    for (field, value) in members(source) {
+        if let Some(index) = SOURCE_FIELDS.iter().position(|known| *known.as_bytes() == *field) {
+            name[index] = text_of(value);
+        }
+    }
+    name
+}
+
 /// Follows the tables that one decoder's messages name.
 #[derive(Debug, Clone)]
 pub(crate) struct TruncateRule {
@@ -76,12 +87,7 @@ impl TruncateRule {
         if self.has_several_tables || (!self.last_members.is_empty() && self.last_members.iter().all(has)) {
             return;
         }
-        let mut name: TableName<'_> = Default::default();
-        for (field, value) in members(source) {
-            if let Some(index) = SOURCE_FIELDS.iter().position(|known| *known.as_bytes() == *field) {
-                name[index] = text_of(value);
-            }
-        }
+        let name = table_of(source);
         if self.note(name) {
             let named = SOURCE_FIELDS
                 .iter()

@@ -5,7 +5,7 @@ use super::layout::{FileHeader, FileLayout};
 use super::line_ends::LineEnds;
 use super::row_lines::RowLines;
 use crate::builder::batch::RowBatchBuilder;
-use crate::{DecodeWarning, MetadataError};
+use crate::{DecodeLoss, DecodeWarning, MetadataError};
 use arrow::array::BooleanArray;
 use arrow::datatypes::{Field, Schema, SchemaRef};
 use arrow::record_batch::RecordBatch;
@@ -158,6 +158,11 @@ pub trait TextDecoder: Send {
         self.builder().take_warnings()
     }
 
+    /// The losses since the last call. The buffered rows may go on only if all are accepted.
+    fn take_losses(&mut self) -> Vec<DecodeLoss> {
+        std::mem::take(&mut self.builder().losses)
+    }
+
     /// The line numbers of the buffered rows. Call it once per [`Self::flush`].
     fn take_lines(&mut self) -> RowLines {
         self.builder().row_lines.take()
@@ -171,6 +176,11 @@ pub trait TextDecoder: Send {
     /// The number of rows since the last call that may belong to the initial snapshot of a database.
     fn take_snapshot_rows(&mut self) -> u64 {
         std::mem::take(&mut self.builder().snapshot_rows)
+    }
+
+    /// The line at which Debezium's snapshot has begun after earlier rows of its table, if one has since the last call.
+    fn take_repeated_snapshot(&mut self) -> Option<u64> {
+        self.builder().repeated_snapshot_line.take()
     }
 
     /// Whether the last [`ParseFailure`] is no fault, but a [`crate::DecodeError::Truncate`]. Call it once per failure.

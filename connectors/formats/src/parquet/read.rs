@@ -110,7 +110,7 @@ pub(super) fn open(file: InputFile, selection: &Selection<'_>) -> Result<OpenedF
     };
     let row_bytes = selected.iter().map(stored_row_bytes).max().unwrap_or(0);
     let rows_before = rows_in(&all_groups[..groups.start]);
-    let calendar = SparkCalendar::of(metadata.file_metadata(), &selection.report);
+    let calendar = SparkCalendar::of(metadata.file_metadata());
     let mut reader = RowReader {
         file,
         metadata: Arc::new(metadata),

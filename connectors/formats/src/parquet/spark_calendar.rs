@@ -1,8 +1,6 @@
 //! Rebases the dates and timestamps that Spark has written in its legacy calendar, which is the Julian one before
 //! 15 October 1582. A rebased value has the same year, month and day in the Gregorian calendar, as when Spark reads it.
 
-use crate::DecodeWarning;
-use crate::file::binary::ReportWarning;
 use arrow::array::{Array, ArrayRef, AsArray, FixedSizeBinaryArray, make_array};
 use arrow::compute::cast;
 use arrow::datatypes::{DataType, Date32Type, Int64Type, TimeUnit};
@@ -34,12 +32,11 @@ pub(super) struct SparkCalendar {
     has_legacy_int96: bool,
     /// The writer's time zone is known, and its offsets have no history.
     is_utc: bool,
-    report: ReportWarning,
 }
 
 impl SparkCalendar {
     /// `None` unless the footer names a release of Spark, and that has used its legacy calendar.
-    pub(super) fn of(footer: &FileMetaData, report: &ReportWarning) -> Option<Self> {
+    pub(super) fn of(footer: &FileMetaData) -> Option<Self> {
         let property = |name: &str| {
             let mut entries = footer.key_value_metadata()?.iter();
             let entry = entries.find(|entry| entry.key.strip_prefix("org.apache.spark.") == Some(name))?;
@@ -51,7 +48,6 @@ impl SparkCalendar {
             has_legacy_dates: release < (3, 0) || property("legacyDateTime").is_some(),
             has_legacy_int96: release < (3, 1) || property("legacyINT96").is_some(),
             is_utc: matches!(property("timeZone"), Some("UTC" | "Etc/UTC" | "GMT" | "Z")),
-            report: Arc::clone(report),
         };
         (calendar.has_legacy_dates || calendar.has_legacy_int96).then_some(calendar)
     }
@@ -81,7 +77,7 @@ impl SparkCalendar {
                 };
                 let numbers = cast(array, &DataType::Int64)?;
                 let numbers = numbers.as_primitive::<Int64Type>();
-                self.report_zones(numbers.iter().flatten().map(|number| number.div_euclid(per_day)));
+                self.check_zones(numbers.iter().flatten().map(|number| number.div_euclid(per_day)))?;
                 let rebase =
                     |number: i64| number.saturating_add(shift_days(number.div_euclid(per_day)) * per_day);
                 cast(&numbers.unary::<_, Int64Type>(rebase), array.data_type())
@@ -94,7 +90,7 @@ impl SparkCalendar {
                     let number = i32::from_le_bytes(*bytes.last_chunk()?);
                     (number > 0).then(|| i64::from(number) - JULIAN_DAY_OF_1970)
                 };
-                self.report_zones(stored.iter().flatten().filter_map(day_of));
+                self.check_zones(stored.iter().flatten().filter_map(day_of))?;
                 let rebase = |bytes: &[u8]| {
                     let mut rebased = [0; 12];
                     rebased.copy_from_slice(bytes);
@@ -122,17 +118,14 @@ impl SparkCalendar {
     }
 
     /// Spark also corrects old timestamps by tables of the JVM's time zones, which a file does not contain.
-    fn report_zones(&self, days: impl Iterator<Item = i64>) {
-        let count = days.filter(|day| *day < FIRST_DAY_OF_1900).count() as u64;
-        if count > 0 && !self.is_utc {
-            (self.report)(DecodeWarning {
-                what: "timestamps before 1900 in Spark's legacy calendar that were rebased as if written in UTC",
-                count,
-                line: 0,
-                example: "in another time zone Spark reads other times; write the file with \
-                    spark.sql.parquet.datetimeRebaseModeInWrite and int96RebaseModeInWrite set to CORRECTED"
-                    .to_owned(),
-            });
+    fn check_zones(&self, mut days: impl Iterator<Item = i64>) -> Result<(), ArrowError> {
+        if self.is_utc || days.all(|day| day >= FIRST_DAY_OF_1900) {
+            return Ok(());
         }
+        Err(ArrowError::ParquetError(
+            "a timestamp before 1900 is in Spark's legacy calendar, and its time depends on the writer's time zone; write the \
+             file with spark.sql.parquet.datetimeRebaseModeInWrite and int96RebaseModeInWrite set to CORRECTED"
+                .to_owned(),
+        ))
     }
 }

@@ -9,6 +9,7 @@ use base64::Engine as _;
 use holdfast_dataflow::graph::TableSpec;
 use holdfast_dataflow::nested::array;
 use holdfast_dataflow::options::Options;
+use holdfast_dataflow::retractions::PartialImages;
 use std::sync::Arc;
 
 const TIME: D = D::Time32(TimeUnit::Millisecond);
@@ -31,14 +32,16 @@ const ENVELOPES: [&str; 3] = [BARE, WITH_SCHEMA, AVRO];
 fn table(columns: &[(&str, D)]) -> TableSpec {
     let mut table = test_table("kafka", &[], &[&[("id", D::Int32)], columns].concat());
     table.primary_key = vec![0];
+    table.partial_images = PartialImages::Wrong;
     table
 }
 
-/// For each message its changes or its error, and the warnings of all.
+/// For each message its changes or its error, and the warnings and losses of all.
 #[derive(Debug)]
 struct Outcome {
     messages: Vec<String>,
     warnings: String,
+    losses: String,
 }
 
 fn decode(table: &TableSpec, messages: &[Vec<u8>]) -> Outcome {
@@ -64,6 +67,11 @@ fn decode(table: &TableSpec, messages: &[Vec<u8>]) -> Outcome {
     };
     let warnings = decoder.take_warnings().into_iter();
     Outcome {
+        losses: decoder
+            .take_losses()
+            .into_iter()
+            .map(|loss| loss.message)
+            .collect(),
         messages: outcomes.into_iter().map(shown).collect(),
         warnings: warnings
             .map(|warning| format!("{}: {}\n", warning.what, warning.example))
@@ -171,17 +179,21 @@ fn mariadb_types_are_read_in_every_form() {
 
 #[test]
 fn assumptions_about_a_schemaless_message_are_reported() {
-    for (name, ty, warning) in [
-        ("price", PRICE, "with their column's scale"),
-        ("ts6", MILLIS, "read as microseconds"),
-        ("ts3", MICROS, "read as milliseconds"),
-        ("time6", TIME, "times whose unit was inferred"),
+    for (name, ty, warning, loss) in [
+        ("price", PRICE, "with their column's scale", ""),
+        ("ts6", MILLIS, "", "if it counts microseconds"),
+        ("ts3", MICROS, "", "if it counts milliseconds"),
+        ("time6", TIME, "", "both in milliseconds and in microseconds"),
     ] {
         let table = table(&[(name, ty)]);
         let bare = replay("postgres/types", BARE, &table, &[]);
-        assert!(bare.warnings.contains(warning), "{bare:?}");
+        assert!(
+            bare.warnings.contains(warning) && bare.losses.contains(loss),
+            "{bare:?}"
+        );
         for form in [WITH_SCHEMA, AVRO] {
-            assert_eq!(replay("postgres/types", form, &table, &[]).warnings, "");
+            let outcome = replay("postgres/types", form, &table, &[]);
+            assert_eq!(outcome.warnings + &outcome.losses, "");
         }
     }
     let exact = table(&[
@@ -196,7 +208,7 @@ fn assumptions_about_a_schemaless_message_are_reported() {
         &exact,
         &[("decimal.handling.mode", "precise")],
     );
-    assert_eq!(outcome.warnings, "");
+    assert_eq!(outcome.warnings + &outcome.losses, "");
     let unscaled = replay("postgres/types", BARE, &table(&[("price", D::Float64)]), &[]);
     assert!(unscaled.messages[0].contains("base64"), "{unscaled:?}");
 }
@@ -216,7 +228,10 @@ fn base64_that_looks_like_a_number() {
     );
     assert_eq!(precise.messages, wanted);
     let open = replay("postgres/digits", BARE, &table, &[]);
-    assert!(open.warnings.contains("both as digits and as base64"), "{open:?}");
+    assert!(
+        open.messages[0].contains("both as digits and as base64"),
+        "{open:?}"
+    );
 
     for (earlier, wanted) in [("B88=", "+I[1, -26588.24]"), ("19.99", "+I[1, 1234.00]")] {
         let insert = |price| format!(r#"{{"op":"c","after":{{"id":1,"price":"{price}"}}}}"#);
@@ -350,7 +365,7 @@ fn the_default_replica_identity_works_by_key_or_is_named() {
         let mut table = table(&[("state", D::Utf8), ("quantity", D::Int32), ("region", D::Utf8)]);
         let whole = replay("postgres/orders", form, &table, &[]);
         assert!(whole.messages[2].contains("REPLICA IDENTITY FULL"), "{whole:?}");
-        assert!(whole.warnings.contains("REPLICA IDENTITY FULL"), "{whole:?}");
+        assert!(whole.losses.contains("REPLICA IDENTITY FULL"), "{whole:?}");
         table.retracts_by_key = true;
         let by_key = replay("postgres/orders", form, &table, &[]);
         let wanted = [
@@ -360,7 +375,7 @@ fn the_default_replica_identity_works_by_key_or_is_named() {
             "-D[1, , 0, north]",
         ];
         assert_eq!(by_key.messages[2..], wanted);
-        assert_eq!(by_key.warnings, "");
+        assert_eq!(by_key.warnings + &by_key.losses, "");
     }
 }
 
@@ -427,7 +442,7 @@ fn an_update_of_the_key_is_a_delete_and_an_insert() {
 
 #[test]
 #[rustfmt::skip]
-fn minimal_row_images_of_canal_and_maxwell_fail_or_warn() {
+fn minimal_row_images_of_canal_and_maxwell_fail_or_block() {
     const CAUSE: &str = "binlog_row_image = FULL";
     // The format, whether the plan retracts by key, the message's fields, its outcome, and whether it warns.
     for (format, retracts_by_key, fields, outcome, warns) in [
@@ -438,13 +453,21 @@ fn minimal_row_images_of_canal_and_maxwell_fail_or_warn() {
         ("canal-json", true, r#""type":"DELETE","data":[{"id":"1"}],"mysqlType":{"id":"int"}"#, "-D[1, null, null]", false),
         ("canal-json", true, r#""type":"INSERT","data":[{"id":"1"}],"mysqlType":{"id":"int"}"#, "+I[1, null, null]", true),
         ("canal-json", true, r#""type":"INSERT","data":[{"id":1}]"#, "+I[1, null, null]", false),
-        ("maxwell-json", true, r#""type":"update","data":{"id":1,"s":"b"}"#, "+U[1, b, null]", true),
+        ("maxwell-json", true, r#""type":"update","data":{"id":1,"s":"b"}"#, CAUSE, false),
+        ("maxwell-json", true, r#""type":"update","data":{"id":1,"s":"b"},"old":{"s":"a"}"#, "+U[1, b, null]", true),
     ] {
         let mut table = table(&[("s", D::Utf8), ("n", D::Int32)]);
         table.retracts_by_key = retracts_by_key;
         let read = written(format, &table, &[&format!("{{{fields}}}")]);
         assert!(read.messages[0].contains(outcome), "{fields}: {read:?}");
-        assert_eq!(read.warnings.contains(CAUSE), warns, "{fields}: {read:?}");
+        assert_eq!((read.warnings.contains(CAUSE), &*read.losses), (warns, ""), "{fields}: {read:?}");
+        // A column that an earlier row had is not newer than the message.
+        let whole = match format {
+            "canal-json" => r#"{"type":"INSERT","data":[{"id":1,"s":"a","n":1}]}"#,
+            _ => r#"{"type":"insert","data":{"id":1,"s":"a","n":1}}"#,
+        };
+        let read = written(format, &table, &[whole, &format!("{{{fields}}}")]);
+        assert_eq!(read.losses.contains(CAUSE), warns, "{fields}: {read:?}");
     }
 }
 
@@ -548,11 +571,7 @@ fn an_update_that_names_fewer_old_columns_is_reported_where_they_are_unknown() {
     ] {
         let outcome = written(format, &table, &[message]);
         assert!(outcome.messages[0].ends_with("+U[1, a, 2]"), "{outcome:?}");
-        assert_eq!(
-            !outcome.warnings.is_empty(),
-            is_reported,
-            "{message}: {outcome:?}"
-        );
+        assert_eq!(!outcome.losses.is_empty(), is_reported, "{message}: {outcome:?}");
     }
 }
 
@@ -573,9 +592,52 @@ fn a_toast_placeholder_in_a_plain_row_is_reported() {
 #[test]
 fn a_delete_that_lacks_the_declared_key_is_reported() {
     for form in ENVELOPES {
-        let mut table = table(&[("state", D::Utf8), ("quantity", D::Int32)]);
+        let mut table = table(&[("state", D::Utf8), ("quantity", D::Int32), ("day", D::Date32)]);
         (table.primary_key, table.retracts_by_key) = (vec![1], true);
         let outcome = replay("postgres/orders", form, &table, &[]);
-        assert!(outcome.warnings.contains("REPLICA IDENTITY FULL"), "{outcome:?}");
+        assert!(
+            outcome.losses.contains("lacks the declared PRIMARY KEY"),
+            "{outcome:?}"
+        );
     }
+}
+
+#[test]
+#[rustfmt::skip]
+fn a_delete_with_only_its_key_is_a_loss_where_the_plan_needs_the_row() {
+    use PartialImages::{Harmless, Wrong, WrongInOutdatedPlan as Outdated};
+    const FULL: &str = "REPLICA IDENTITY FULL";
+    const RESET: &str = "--reset-state";
+    // The plan, whether the key is declared, `source.connector`, the image, and the remedy. The query reads `id` and `n`.
+    for (plan, has_key, connector, before, remedy) in [
+        (Outdated, true, "", r#"{"id":1}"#, RESET),
+        (Outdated, true, "", r#"{"id":1,"n":null,"s":null}"#, RESET),
+        (Outdated, true, "postgresql", r#"{"id":1,"n":0,"s":""}"#, RESET),
+        (Outdated, true, "postgresql", r#"{"id":1,"n":9,"s":"","t":null}"#, RESET),
+        (Outdated, true, "postgresql", r#"{"id":1,"n":null,"s":"a"}"#, ""),
+        (Outdated, true, "", r#"{"id":1,"n":0}"#, ""),
+        (Harmless, true, "postgresql", r#"{"id":0,"n":null}"#, ""),
+        (Wrong, true, "postgresql", r#"{"id":1,"n":null}"#, FULL),
+        (Wrong, false, "postgresql", r#"{"id":0,"n":null}"#, FULL),
+        (Wrong, false, "", r#"{"id":1}"#, FULL),
+        (Wrong, false, "postgresql", r#"{"id":0,"n":5}"#, ""),
+        (Wrong, false, "mysql", r#"{"id":1,"n":0}"#, ""),
+        (Wrong, false, "", r#"{"id":1,"n":null}"#, ""),
+    ] {
+        let mut table = table(&[("n", D::Int32)]);
+        table.partial_images = plan;
+        table.primary_key.truncate(has_key.into());
+        let delete = format!(r#"{{"op":"d","before":{before},"source":{{"connector":"{connector}"}}}}"#);
+        let losses = written("debezium-json", &table, &[&delete]).losses;
+        assert!(losses.contains(remedy) && losses.is_empty() == remedy.is_empty(), "{plan:?}, {delete}: {losses}");
+    }
+}
+
+#[test]
+fn an_update_with_a_before_shows_that_a_sparse_row_is_complete() {
+    let row = r#"{"id":1,"n":9,"s":null,"t":null},"source":{"connector":"postgresql"}"#;
+    let update = format!(r#"{{"op":"u","after":{{"id":1,"n":9}},"before":{row}}}"#);
+    let delete = format!(r#"{{"op":"d","before":{row}}}"#);
+    let table = table(&[("n", D::Int32)]);
+    assert_eq!(written("debezium-json", &table, &[&update, &delete]).losses, "");
 }

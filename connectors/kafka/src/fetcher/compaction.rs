@@ -1,31 +1,37 @@
-//! Notices that compaction may have removed deletes of a changelog before the job has read them.
+//! Notices that compaction has removed deletes of a changelog before the job has read them. The source then reads its topics
+//! again, or blocks (docs/internals/adr/0099).
 //!
 //! A tombstone stays for `delete.retention.ms` after it was written. So a position has the time at which it was last at the
-//! log's end, and offsets without a record are suspect once that time is older. A delete in a CDC format is an ordinary record,
-//! which the tombstone after it replaces at once.
+//! log's end, and an offset without a record may have had a tombstone once that time is older. A delete in a CDC format is an
+//! ordinary record, which the tombstone after it replaces at once.
 
-use super::KafkaFetcher;
+use super::{FetcherEvent, KafkaFetcher};
 use crate::position::{PartitionPosition, TopicPartition};
+use crate::snapshots::DAY_MS;
 use holdfast_dataflow::connector::Changelog;
-use holdfast_kafka_client::Error;
+use holdfast_dataflow::loss::Loss;
+use holdfast_kafka_client::{At, Error, RecordCursor};
+use std::collections::BTreeMap;
 use std::time::Duration;
 use tokio::time::Instant;
 
 /// Kafka's default, for a topic whose settings the job may not read.
-const DELETE_RETENTION_MS: u64 = 24 * 3600 * 1000;
+const DELETE_RETENTION_MS: u64 = DAY_MS;
 /// For how long a topic's setting is not asked for again.
 const SETTING_MAX_AGE: Duration = Duration::from_secs(60);
-const MISSED_DELETES: &str = "compacted partitions whose tombstones may have expired unread";
+const MISSED_DELETES: &str = "compacted partitions whose deletes the job has missed";
 
 /// Finds the time up to which a position has read its log, also if the position never reaches the log's end. Pure.
-#[derive(Default)]
+#[derive(Clone, Copy, Default)]
 pub(super) struct CatchingUp {
     /// An end of the log that is yet to be reached, and when the log had it.
     target: Option<(i64, u64)>,
-    /// Whether the job has rows from before its first pass over the log, or has ended that pass.
+    /// Whether the job has ended its first pass over the log.
     pub(super) has_earlier_rows: bool,
-    /// One lag is reported once.
-    is_reported: bool,
+    /// The last offset of the last answer has lost its record to compaction.
+    pub(super) ends_vacant: bool,
+    /// A user has accepted the gaps up to the log's end.
+    is_accepted: bool,
 }
 
 impl CatchingUp {
@@ -41,55 +47,158 @@ impl CatchingUp {
             position.caught_up_ms = Some(at_ms);
             self.has_earlier_rows = true;
         }
-        self.is_reported &= self.target.is_some();
+        position.is_first_pass = !self.has_earlier_rows;
+        if self.is_accepted && self.target.is_none() {
+            self.is_accepted = false;
+            position.accepted_gaps = position.accepted_gaps.wrapping_add(1);
+        }
+    }
+}
+
+/// What compaction has left of the changes in an answer.
+struct CompactedChanges {
+    /// The offset of the first tombstone whose delete is gone.
+    lone_tombstone: Option<i64>,
+    /// See [`CatchingUp::ends_vacant`].
+    ends_vacant: bool,
+}
+
+impl CompactedChanges {
+    /// Of the records from the offset `next` on. `follows_vacant`: the offset before that has no record.
+    fn of(mut records: RecordCursor, next: i64, follows_vacant: bool) -> Self {
+        let mut expected = next - i64::from(follows_vacant);
+        let mut last_key = Vec::new();
+        let mut lone_tombstone = None;
+        // The reader reports a corrupt batch.
+        let _ = records.walk(|_, record| {
+            let key = record.key.unwrap_or_default();
+            // The marker of a transaction can come between a delete and its tombstone.
+            if record.value.is_none() && record.offset > expected.max(next - 1) && key != last_key {
+                lone_tombstone.get_or_insert(record.offset);
+            }
+            expected = expected.max(record.offset + 1);
+            key.clone_into(&mut last_key);
+            true
+        });
+        Self {
+            lone_tombstone,
+            ends_vacant: records.end_offset().is_some_and(|end| end > expected),
+        }
     }
 }
 
 impl KafkaFetcher {
-    /// The records after a partition's position have gaps.
-    pub(super) async fn check_gaps(&self, topic_partition: &TopicPartition) -> Result<(), Error> {
-        let (caught_up_ms, has_earlier_rows, is_reported) =
+    /// The `records` after a partition's position have gaps.
+    pub(super) async fn check_gaps(
+        &self,
+        topic_partition: &TopicPartition,
+        records: &RecordCursor,
+    ) -> Result<(), Error> {
+        let (position, catching_up) = self.update(topic_partition, |partition_state| {
+            let before = partition_state.catching_up;
+            partition_state.catching_up.ends_vacant = false;
+            (partition_state.position, before)
+        })?;
+        // The first pass reads what compaction has left, as any new consumer does.
+        if !catching_up.has_earlier_rows || position.next == 0 || catching_up.is_accepted {
+            return Ok(());
+        }
+        let has_gaps = records.has_gaps_from(position.next);
+        let mut cause = None;
+        if self.reading.needs_every_change {
+            cause = Some(
+                "was compacted ahead of the job, which needs every change; raise min.compaction.lag.ms"
+                    .to_owned(),
+            );
+        } else if self.reading.changelog == Changelog::Retract {
+            let changes = CompactedChanges::of(records.clone(), position.next, catching_up.ends_vacant);
             self.update(topic_partition, |partition_state| {
-                let catching_up = &partition_state.catching_up;
-                (
-                    partition_state.position.caught_up_ms,
-                    catching_up.has_earlier_rows,
-                    catching_up.is_reported,
-                )
+                partition_state.catching_up.ends_vacant = changes.ends_vacant && has_gaps;
             })?;
-        let lag_ms = caught_up_ms.map(|at_ms| self.context.clock.now_ms().saturating_sub(at_ms));
-        let cause = match (self.reading.changelog, lag_ms) {
-            _ if is_reported => return Ok(()),
-            (Changelog::Retract, _) if has_earlier_rows => {
-                "was compacted ahead of the job, which can remove a delete at once; raise min.compaction.lag.ms".to_owned()
-            }
-            (Changelog::Upsert, None) if has_earlier_rows => {
-                "was compacted ahead of a position that may be older than delete.retention.ms".to_owned()
-            }
-            (Changelog::Upsert, Some(lag_ms)) => {
-                let setting = self.delete_retention_ms(&topic_partition.topic).await;
-                let retention_ms = setting.unwrap_or(DELETE_RETENTION_MS);
-                if lag_ms <= retention_ms {
-                    return Ok(());
-                }
-                let origin = if setting.is_some() { "" } else { " by default (DescribeConfigs has failed)" };
-                format!(
-                    "was compacted while the job was {} s behind, and delete.retention.ms is {retention_ms}{origin}",
-                    lag_ms / 1000
-                )
-            }
-            _ => return Ok(()),
+            cause = changes.lone_tombstone.map(|offset| {
+                format!("has lost the delete before the tombstone at offset {offset} to compaction; raise min.compaction.lag.ms")
+            });
+        }
+        if cause.is_none() && has_gaps {
+            cause = self.expiry(&topic_partition.topic, position).await;
+        }
+        let Some(cause) = cause else {
+            return Ok(());
         };
-        self.warn(
-            MISSED_DELETES,
-            format!(
-                "{topic_partition} {cause}; deleted keys may stay in the result; to be sure, empty the sinks and start the \
-                 job without state"
-            ),
+        if self.can_read_again().await? {
+            self.warn(
+                "compacted topics that were read again for their deletes",
+                format!("{topic_partition} {cause}"),
+            );
+            return Err(self.end_with(FetcherEvent::ReadAgain));
+        }
+        let message = format!(
+            "{topic_partition} {cause}; if you accept this loss, deleted rows stay in the result; for an exact result, empty the \
+             sinks and run `holdfast update` with --reset-state"
         );
+        // All partitions that one stop or lag affects have the same occurrence.
+        let day = position.caught_up_ms.unwrap_or(0) / DAY_MS;
+        let occurrence = format!("{} {} {day}", self.reading.table, position.accepted_gaps);
+        self.block_unless_accepted(&Loss::new(MISSED_DELETES, &occurrence, message))?;
         self.update(topic_partition, |partition_state| {
-            partition_state.catching_up.is_reported = true;
+            partition_state.catching_up.is_accepted = true;
         })
+    }
+
+    /// Why a tombstone after a position can have expired. It continues a sentence about the partition.
+    async fn expiry(&self, topic: &str, position: PartitionPosition) -> Option<String> {
+        let Some(caught_up_ms) = position.caught_up_ms else {
+            return Some(
+                "was compacted ahead of a position that may be older than delete.retention.ms".to_owned(),
+            );
+        };
+        let lag_ms = self.context.clock.now_ms().saturating_sub(caught_up_ms);
+        let setting = self.delete_retention_ms(topic).await;
+        let retention_ms = setting.unwrap_or(DELETE_RETENTION_MS);
+        let origin = if setting.is_some() {
+            ""
+        } else {
+            " by default (DescribeConfigs has failed)"
+        };
+        (lag_ms > retention_ms).then(|| {
+            format!(
+                "was compacted while the job was {} s behind, and delete.retention.ms is {retention_ms}{origin}",
+                lag_ms / 1000
+            )
+        })
+    }
+
+    /// Whether this subtask alone reads the table, whose topics have the last row of every key that state should keep.
+    async fn can_read_again(&self) -> Result<bool, Error> {
+        let reading = &self.reading;
+        let is_endless = reading.end.is_none() && reading.cut.is_none();
+        if reading.changelog != Changelog::Upsert || !is_endless || !reading.may_sweep(&self.context) {
+            return Ok(false);
+        }
+        let mut by_topic: BTreeMap<String, Vec<i32>> = BTreeMap::new();
+        for (topic_partition, partition_state) in self.partitions.borrow().iter() {
+            if partition_state.is_deleted {
+                return Ok(false);
+            }
+            by_topic
+                .entry(topic_partition.topic.clone())
+                .or_default()
+                .push(topic_partition.partition);
+        }
+        if self.partitions.borrow().len() != self.table_partitions.get() {
+            return Ok(false);
+        }
+        for (topic, partitions) in by_topic {
+            // Compaction keeps the log's start. Retention moves it, and removes keys that nobody has deleted.
+            let oldest = self
+                .cluster
+                .offsets(&topic, &partitions, At::Earliest, false)
+                .await?;
+            if oldest.values().any(|offset| *offset > 0) {
+                return Ok(false);
+            }
+        }
+        Ok(true)
     }
 
     async fn delete_retention_ms(&self, topic: &str) -> Option<u64> {

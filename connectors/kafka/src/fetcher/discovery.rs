@@ -6,6 +6,8 @@ use crate::position::{PartitionPosition, TopicPartition, cluster_of};
 use crate::source::Discovery;
 use crate::table::Topics;
 use crate::{edits, start};
+use holdfast_dataflow::connector::Changelog;
+use holdfast_dataflow::loss::Loss;
 use holdfast_kafka_client::{At, Error, TopicId, TopicMetadata};
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -205,8 +207,10 @@ impl KafkaFetcher {
                 Some((topic.id, topic.partitions[index.ok()?]))
             });
             let was_deleted = partition_state.is_deleted;
+            let (position, readable_end) = (partition_state.position, partition_state.readable_end);
             if let Some(change) = partition_state.observe(found, now) {
                 self.report(topic_partition, change)?;
+                self.check_former_log(topic_partition, change, position, readable_end)?;
                 deleted.extend((change == TopicChange::Deleted).then_some(partition_state.split));
             }
             if let Some(topic) = topic.filter(|_| partition_state.leader.is_some()) {
@@ -241,7 +245,8 @@ impl KafkaFetcher {
         match change {
             TopicChange::Deleted => self.warn(
                 "partitions that were deleted",
-                format!("{topic_partition}; it no longer holds the watermark back, and is read again if the topic is recreated"),
+                format!("{topic_partition}; it no longer holds the watermark back, \
+                         and is read again if the topic is recreated"),
             ),
             TopicChange::Recreated { read_to } => self.warn(
                 "partitions of recreated topics, read from their beginning",
@@ -249,6 +254,40 @@ impl KafkaFetcher {
             ),
         }
         Ok(())
+    }
+
+    /// Blocks if a topic that is gone had unread records, or had rows which the new topic's changes do not delete.
+    fn check_former_log(
+        &self,
+        topic_partition: &TopicPartition,
+        change: TopicChange,
+        position: PartitionPosition,
+        readable_end: i64,
+    ) -> Result<(), Error> {
+        let next = position.next;
+        let message = if next < readable_end {
+            format!(
+                "{topic_partition} was deleted before the job had read the offsets {next} to {}; their rows are missing if you \
+                 accept this loss",
+                readable_end - 1
+            )
+        } else if change != TopicChange::Deleted && next > 0 && self.reading.changelog != Changelog::Append {
+            format!(
+                "{topic_partition} was recreated; if you accept this loss, the rows of the old topic stay in the result unless \
+                 the new one deletes them; otherwise empty the sinks and run `holdfast update` with --reset-state"
+            )
+        } else {
+            return Ok(());
+        };
+        let log = position
+            .topic_id
+            .map_or_else(|| next.to_string(), |id| id.to_string());
+        let occurrence = format!("{} {log}", topic_partition.topic);
+        self.block_unless_accepted(&Loss::new(
+            "topics that were deleted under the job",
+            &occurrence,
+            message,
+        ))
     }
 
     /// Whether a partition waits for metadata. Reports those that have been out of reach for long.

@@ -9,6 +9,7 @@ use crate::errors::report_throttle;
 use crate::position::TopicPartition;
 use futures::stream::{FuturesUnordered, StreamExt};
 use holdfast_dataflow::connector::Changelog;
+use holdfast_dataflow::loss::Loss;
 use holdfast_kafka_client::{At, Error, FetchPosition, FetchedPartition, ResponseError};
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::atomic::Ordering;
@@ -155,9 +156,7 @@ impl KafkaFetcher {
             .await;
         let Some(answer) = self.tolerate(answer)? else {
             for start in &starts {
-                self.update(&topic_partition_of(start), |partition_state| {
-                    partition_state.last_fetch = LastFetch::Unanswered
-                })?;
+                self.update(&topic_partition_of(start), PartitionState::mark_unanswered)?;
             }
             return Ok((fetch_results, Duration::ZERO));
         };
@@ -191,15 +190,18 @@ impl KafkaFetcher {
                     };
                     stop = stop.min(latest);
                 }
-                self.warn(
-                    "truncated logs, read again from where they differ",
-                    format!(
-                        "{topic_partition} has lost the offsets {end} to {} after the job had read them, as after \
-                         an unclean leader election; their rows stay in the result, and reading resumes at offset \
-                         {end}",
-                        start.offset - 1
-                    ),
+                let message = format!(
+                    "{topic_partition} has lost the offsets {end} to {} after the job had read them, as after an unclean leader \
+                     election; if you accept this loss, their rows stay in the result, and reading resumes at offset {end}; for \
+                     an exact result, empty the sinks and run `holdfast update` with --reset-state",
+                    start.offset - 1
                 );
+                let occurrence = format!("{} {end} {epoch}", topic_partition.id());
+                self.block_unless_accepted(&Loss::new(
+                    "logs that were truncated after the job had read them",
+                    &occurrence,
+                    message,
+                ))?;
                 start.offset = end;
                 self.update(&topic_partition, |partition_state| {
                     partition_state.reset_to(end, Some(epoch));
@@ -247,9 +249,12 @@ impl KafkaFetcher {
         };
         let is_changelog = self.reading.changelog != Changelog::Append;
         if is_changelog {
-            let next = self.update(&topic_partition, |partition_state| partition_state.position.next)?;
-            if fetched.records.has_gaps_from(next) {
-                Box::pin(self.check_gaps(&topic_partition)).await?;
+            let may_have_gaps = self.update(&topic_partition, |partition_state| {
+                partition_state.catching_up.ends_vacant
+                    || fetched.records.has_gaps_from(partition_state.position.next)
+            })?;
+            if may_have_gaps && fetched.records.end_offset().is_some() {
+                Box::pin(self.check_gaps(&topic_partition, &fetched.records)).await?;
             }
         }
         self.update(&topic_partition, |partition_state| {
@@ -275,11 +280,14 @@ impl KafkaFetcher {
                 from.caught_up_ms = from
                     .caught_up_ms
                     .or((!catching_up.has_earlier_rows).then_some(now_ms));
+                from.is_first_pass = !catching_up.has_earlier_rows;
                 catching_up.advance(position, fetched.high_watermark, now_ms);
             }
             partition_state.validated_in = fetched.leader_epoch;
             partition_state.last_fetch = LastFetch::Served;
             partition_state.wants_oldest &= reset.is_some();
+            let stable_end = fetched.last_stable_offset.filter(|_| self.reading.committed_only);
+            partition_state.readable_end = stable_end.unwrap_or(fetched.high_watermark);
             PartitionFetch {
                 split: partition_state.split,
                 records: fetched.records,
@@ -288,10 +296,7 @@ impl KafkaFetcher {
                 is_reset: std::mem::take(&mut partition_state.is_reset),
                 is_idle: reset.is_none() && from.next >= fetched.high_watermark,
                 high_watermark: fetched.high_watermark,
-                readable_end: fetched
-                    .last_stable_offset
-                    .filter(|_| self.reading.committed_only)
-                    .unwrap_or(fetched.high_watermark),
+                readable_end: partition_state.readable_end,
                 is_only_partition: self.table_partitions.get() == 1,
                 at: Instant::now(),
             }

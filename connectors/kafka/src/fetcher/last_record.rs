@@ -1,5 +1,5 @@
-//! Compares the last record before a restored position with the one that the log has at its offset now. If they differ, the
-//! position counts as out of range, so a truncated log stays out of range however it grows.
+//! Compares the last record of a checkpoint with the one that the log has at its offset, after a restore and after a lost
+//! connection. If they differ, the position counts as out of range, however the log grows.
 //!
 //! That notices another log where neither the topic id nor the leader epoch does: a broker that was restored from a backup, or
 //! a topic that was recreated on Kafka before 2.8. A record that retention or compaction has removed is no evidence.

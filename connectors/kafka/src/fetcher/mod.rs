@@ -12,9 +12,11 @@ pub(super) mod pace;
 mod partition_state;
 
 use super::position::{PartitionPosition, TopicPartition};
+use super::reader::STARTUP_RETRY_TIMEOUT;
 use super::source::SourceConfig;
-use super::{group, start};
-use holdfast_dataflow::connector::SourceContext;
+use super::{errors, group, start};
+use holdfast_dataflow::connector::{ConnectorError, SourceContext};
+use holdfast_dataflow::loss::Loss;
 use holdfast_kafka_client::{Error, KafkaCluster, RecordCursor, ResponseError};
 use partition_state::PartitionState;
 use std::cell::{Cell, RefCell};
@@ -22,6 +24,9 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use tokio::sync::{Notify, mpsc, watch};
 use tokio::time::Instant;
+
+/// Answers that wait for the reader, each of at most `fetch.max.bytes`.
+const ARRIVALS_MAX: usize = 1;
 
 /// What a fetch brought of one partition.
 pub(super) struct PartitionFetch {
@@ -50,13 +55,15 @@ pub(super) enum FetcherEvent {
     /// The partitions of these splits no longer exist. One that comes back is a new split.
     Deleted(Vec<usize>),
     /// Nothing more can be had.
-    Failed(Error),
+    Failed(ConnectorError),
+    /// Tombstones may be gone, and a sweep repairs that. The fetcher has ended.
+    ReadAgain,
 }
 
 pub(super) type CheckpointedPositions = Vec<(TopicPartition, PartitionPosition)>;
 
 /// The parts of [`Self::run`] share it on one thread; none holds a borrow while it waits.
-pub(super) struct KafkaFetcher {
+struct KafkaFetcher {
     cluster: KafkaCluster,
     reading: Arc<SourceConfig>,
     context: SourceContext,
@@ -71,6 +78,8 @@ pub(super) struct KafkaFetcher {
     /// How many partitions the table's topics had in the last metadata.
     table_partitions: Cell<usize>,
     last_error: RefCell<Option<Error>>,
+    /// See [`Self::end_with`].
+    last_event: RefCell<Option<FetcherEvent>>,
     /// By topic: its `delete.retention.ms` if that can be read, and when it was asked for.
     delete_retentions: RefCell<BTreeMap<String, (Option<u64>, Instant)>>,
     rotation: Cell<usize>,
@@ -78,35 +87,57 @@ pub(super) struct KafkaFetcher {
     leaders_found: Notify,
 }
 
-impl KafkaFetcher {
-    pub(super) fn new(
-        cluster: KafkaCluster,
-        reading: Arc<SourceConfig>,
-        context: SourceContext,
-        arrivals: mpsc::Sender<FetcherEvent>,
-        paused: watch::Receiver<BTreeSet<usize>>,
-        next_barrier: watch::Receiver<Option<Instant>>,
+/// The reader's ends of the channels to its fetcher, which runs until they are dropped.
+pub(super) struct FetcherHandle {
+    pub(super) arrivals: mpsc::Receiver<FetcherEvent>,
+    pub(super) progress: watch::Sender<CheckpointedPositions>,
+    /// The splits with queued answers, which are not fetched.
+    pub(super) paused: watch::Sender<BTreeSet<usize>>,
+    pub(super) next_barrier: watch::Sender<Option<Instant>>,
+}
+
+impl FetcherHandle {
+    /// Starts a fetcher on the IO pool.
+    pub(super) fn spawn(
+        reading: &Arc<SourceConfig>,
+        context: &SourceContext,
+        splits: Vec<(TopicPartition, PartitionPosition)>,
+        is_restored: bool,
     ) -> Self {
-        Self {
-            cluster,
-            reading,
-            context,
-            arrivals,
-            paused,
-            next_barrier,
+        let (arrivals_in, arrivals) = mpsc::channel(ARRIVALS_MAX);
+        let (progress, progress_out) = watch::channel(CheckpointedPositions::new());
+        let (paused, paused_out) = watch::channel(BTreeSet::new());
+        let (next_barrier, next_barrier_out) = watch::channel(None);
+        let fetcher = KafkaFetcher {
+            cluster: KafkaCluster::new(reading.settings.clone(), STARTUP_RETRY_TIMEOUT),
+            reading: Arc::clone(reading),
+            context: context.clone(),
+            arrivals: arrivals_in,
+            paused: paused_out,
+            next_barrier: next_barrier_out,
             partitions: RefCell::default(),
             splits: Cell::default(),
             table_partitions: Cell::default(),
             last_error: RefCell::default(),
+            last_event: RefCell::default(),
             delete_retentions: RefCell::default(),
             rotation: Cell::default(),
             leader_lost: Notify::new(),
             leaders_found: Notify::new(),
+        };
+        holdfast_runtime::io_pool::spawn(move || fetcher.run(splits, is_restored, progress_out));
+        Self {
+            arrivals,
+            progress,
+            paused,
+            next_barrier,
         }
     }
+}
 
+impl KafkaFetcher {
     /// Runs until the reader is gone. `splits` are those that the reader begins with.
-    pub(super) async fn run(
+    async fn run(
         self,
         splits: Vec<(TopicPartition, PartitionPosition)>,
         is_restored: bool,
@@ -125,7 +156,9 @@ impl KafkaFetcher {
                 error = self.fetch_all() => error,
                 () = self.arrivals.closed() => return,
             };
-            self.send(FetcherEvent::Failed(error)).await;
+            let event = self.last_event.take();
+            self.send(event.unwrap_or_else(|| FetcherEvent::Failed(errors::classify(&error))))
+                .await;
         };
         tokio::join!(read, Box::pin(self.commit_progress(progress)));
         Box::pin(self.cluster.close_fetch_sessions()).await;
@@ -156,6 +189,17 @@ impl KafkaFetcher {
         self.context.warnings.report(what, 1, || example);
     }
 
+    /// An error that ends the fetcher, whose reader then gets this event.
+    fn end_with(&self, event: FetcherEvent) -> Error {
+        *self.last_event.borrow_mut() = Some(event);
+        Error::DataLoss("the log lacks records that the job needs".to_owned())
+    }
+
+    fn block_unless_accepted(&self, loss: &Loss) -> Result<(), Error> {
+        let verdict = self.context.warnings.block_unless_accepted(loss);
+        verdict.map_err(|error| self.end_with(FetcherEvent::Failed(error)))
+    }
+
     /// Remembers a retriable error, and fails with any other.
     fn tolerate<T>(&self, result: Result<T, Error>) -> Result<Option<T>, Error> {
         match result {
@@ -174,6 +218,11 @@ impl KafkaFetcher {
             start::start_offsets_group(&self.reading, &self.context).filter(|_| self.context.subtask == 0);
         while progress.changed().await.is_ok() {
             let positions = progress.borrow_and_update().clone();
+            for (topic_partition, position) in &positions {
+                if let Some(partition_state) = self.partitions.borrow_mut().get_mut(topic_partition) {
+                    partition_state.checkpointed = position.emitted.last;
+                }
+            }
             if let Some(group) = self.reading.commit_group() {
                 // The leader has the last offsets committed once the reader is gone, and older ones must not overwrite them.
                 let committed = tokio::select! {

@@ -24,6 +24,12 @@ pub(super) struct PartitionState {
     pub(super) catching_up: CatchingUp,
     /// The last record before a restored position, until it has been compared with the log's.
     pub(super) unchecked: Option<RecordMark>,
+    /// The last record before the position of the newest checkpoint.
+    pub(super) checkpointed: Option<RecordMark>,
+    /// The position has jumped in this attempt, so `checkpointed` may be of a log that is known to be gone.
+    has_jumped: bool,
+    /// The offset up to which the last answer has let the table read.
+    pub(super) readable_end: i64,
     /// The position has jumped, and the reader has yet to be told.
     pub(super) is_reset: bool,
     /// Metadata have lacked it since it was last found.
@@ -86,6 +92,9 @@ impl PartitionState {
             last_fetch: LastFetch::Served,
             catching_up: CatchingUp::default(),
             unchecked: None,
+            checkpointed: None,
+            has_jumped: false,
+            readable_end: 0,
             is_reset: false,
             was_missing: false,
             mismatch: None,
@@ -94,8 +103,18 @@ impl PartitionState {
 
     /// The position comes from a checkpoint, so the log may have changed in any way since.
     pub(super) fn mark_restored(&mut self) {
-        self.catching_up.has_earlier_rows = self.position.next > 0;
-        self.unchecked = self.position.emitted.last;
+        let position = self.position;
+        // Releases before 0.5.0 have stored no time.
+        let has_read = position.caught_up_ms.is_some() || position.epoch_start.is_some();
+        self.catching_up.has_earlier_rows = has_read && !position.is_first_pass;
+        self.checkpointed = position.emitted.last;
+        self.unchecked = position.emitted.last;
+    }
+
+    /// A fetch has got no answer, so the broker may come back with another log.
+    pub(super) fn mark_unanswered(&mut self) {
+        self.last_fetch = LastFetch::Unanswered;
+        self.unchecked = self.checkpointed.filter(|_| !self.has_jumped);
     }
 
     /// Continues at an offset that does not follow the records which were read.
@@ -105,6 +124,8 @@ impl PartitionState {
         self.position.emitted.failed = None;
         self.unchecked = None;
         self.is_reset = true;
+        self.has_jumped = true;
+        self.readable_end = offset;
     }
 
     /// Whether it has more to read.

@@ -5,6 +5,7 @@ use super::{KafkaSink, KafkaSource, spec};
 use arrow::array::{ArrayRef, Int64Array};
 use arrow::record_batch::RecordBatch;
 use holdfast_common::clock::{Clock, SharedClock, SystemClock};
+use holdfast_common::loss::LossId;
 use holdfast_common::{AttemptId, CheckpointId, JobId};
 use holdfast_dataflow::compatibility::SourceEdits;
 use holdfast_dataflow::connector::{
@@ -72,12 +73,17 @@ impl KafkaHarness {
         (harness, mock)
     }
 
-    /// Earlier readers and writers keep their own warnings.
-    pub(super) fn with_new_warnings(self) -> Self {
-        Self {
-            warnings: Arc::default(),
-            ..self
-        }
+    /// The error with which a reader blocks. Later readers go past that loss, and no other.
+    pub(super) fn accept_next_loss(&mut self, reader: &mut Box<dyn SourceReader>) -> String {
+        let mut error = None;
+        until("a loss", || {
+            error = reader.poll(100).err();
+            error.is_some()
+        });
+        let message = error.unwrap().to_string();
+        let loss = LossId::named_in(&message).unwrap_or_else(|| panic!("no loss: {message}"));
+        self.warnings = Arc::new(Warnings::accepting([loss].into()));
+        message
     }
 
     pub(super) fn with_dead_letters(self) -> Self {

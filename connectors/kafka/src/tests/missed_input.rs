@@ -1,101 +1,11 @@
 //! Readers whose topic lacks input or has other input than they have read, against the mock broker.
 
-use super::harness::{KafkaHarness, until};
-use super::mock::Mock;
+use super::harness::KafkaHarness;
 use super::reading::{failure, read};
-use super::upsert;
 use holdfast_common::CheckpointId;
 use holdfast_dataflow::compatibility::SourceEdits;
-use holdfast_dataflow::connector::{SourcePoll, SourceReader};
-use std::ops::Range;
-use std::sync::atomic::Ordering;
 
 const EARLIEST: &str = "scan.startup.mode=earliest-offset";
-const DEBEZIUM: &str = "scan.startup.mode=earliest-offset|value.format=debezium-json";
-const DAY_MS: u64 = 24 * 3600 * 1000;
-/// What a position has before the form that release 0.4.0 stored.
-const HISTORY_BYTES: usize = 30;
-
-fn read_changes(reader: &mut Box<dyn SourceReader>, count: usize) {
-    let mut rows = 0;
-    until("the changes", || {
-        if let SourcePoll::Changes(batch, _) = reader.poll(100).unwrap() {
-            rows += batch.rows.num_rows();
-        }
-        rows == count
-    });
-}
-
-/// Appends records that `upsert-kafka` and `debezium-json` can both read. Compaction may have removed the first.
-fn append(mock: &Mock, ids: Range<usize>, is_compacted: bool) {
-    let mut state = mock.state();
-    for id in ids.clone() {
-        state.append_value(0, &format!(r#"{{"id":{id},"op":"c","after":{{"id":{id}}}}}"#));
-        state.logs[0].records[id].key = Some(format!(r#"{{"id":{id}}}"#).into_bytes());
-    }
-    state.logs[0].records[ids.start].is_removed = is_compacted;
-}
-
-#[test]
-fn deletes_that_compaction_may_have_removed_are_reported() {
-    // Whether the table is of `upsert-kafka`, whether release 0.4.0 has stored the position, `delete.retention.ms`, the
-    // length of a stop, whether the topic is compacted during the stop, and the warning.
-    for (is_upsert, is_of_0_4_0, retention_ms, stop_ms, is_compacted, warning) in [
-        (
-            true,
-            false,
-            Some("60000"),
-            60_001,
-            true,
-            "60 s behind, and delete.retention.ms is 60000;",
-        ),
-        (true, false, Some("60000"), 60_000, true, ""),
-        (true, false, Some("60000"), DAY_MS, false, ""),
-        (true, false, None, DAY_MS, true, ""),
-        (true, false, None, DAY_MS + 1, true, "by default"),
-        (
-            true,
-            true,
-            Some("60000"),
-            0,
-            true,
-            "may be older than delete.retention.ms",
-        ),
-        (false, false, Some("60000"), 0, true, "min.compaction.lag.ms"),
-        (false, false, Some("60000"), DAY_MS, false, ""),
-    ] {
-        let (mut harness, mock) = KafkaHarness::mocked(1);
-        let clock = holdfast_base::testing::clock();
-        harness.clock = clock.clone();
-        mock.state().cleanup_policy = Some("compact");
-        mock.state().delete_retention_ms = retention_ms;
-        let table = match is_upsert {
-            true => upsert(harness.table("key.format=json")),
-            false => harness.table(DEBEZIUM),
-        };
-        append(&mock, 0..3, true);
-        let mut reader = harness.reader(&table);
-        read_changes(&mut reader, 2);
-        let mut checkpoint = reader.snapshot().unwrap();
-        if is_of_0_4_0 {
-            checkpoint[0].position.drain(..HISTORY_BYTES);
-        }
-        drop(reader);
-        assert_eq!(harness.warnings(), "");
-        let harness = harness.with_new_warnings();
-        clock.0.fetch_add(stop_ms, Ordering::SeqCst);
-        append(&mock, 3..6, is_compacted);
-        read_changes(
-            &mut harness.restored_reader(&table, checkpoint),
-            3 - usize::from(is_compacted),
-        );
-        let warnings = harness.warnings();
-        assert!(
-            warnings.contains(warning) && warnings.contains("tombstones") != warning.is_empty(),
-            "{warning}: {warnings}"
-        );
-    }
-}
 
 #[test]
 fn a_log_that_was_truncated_without_a_new_epoch_stays_out_of_range() {
@@ -226,35 +136,34 @@ fn only_the_record_on_which_the_job_has_failed_may_be_deleted() {
 }
 
 #[test]
-fn a_repeated_snapshot_is_reported_also_after_a_restore() {
-    // Each word is a change, or the `source.snapshot` of a snapshot's row.
-    for (before, after, is_reported) in [
-        ("first true", "true last change", false),
-        ("last change", "incremental change incremental", false),
-        ("first true", "first true", true),
-        ("first last", "true", true),
-        ("true change", "true true", true),
-    ] {
-        let (harness, mock) = KafkaHarness::mocked(1);
-        let table = harness.table(DEBEZIUM);
-        let mut checkpoint = Vec::new();
-        for words in [before, after] {
-            assert_eq!(harness.warnings(), "", "{before}");
-            for word in words.split(' ') {
-                let op = if word == "change" { "c" } else { "r" };
-                let message =
-                    format!(r#"{{"op":"{op}","after":{{"id":1}},"source":{{"snapshot":"{word}"}}}}"#);
-                mock.state().append_value(0, &message);
-            }
-            let mut reader = harness.restored_reader(&table, checkpoint);
-            read_changes(&mut reader, words.split(' ').count());
-            checkpoint = reader.snapshot().unwrap();
-        }
-        let warnings = harness.warnings();
-        assert_eq!(
-            warnings.contains("of their partition: 1"),
-            is_reported,
-            "{after}: {warnings}"
-        );
-    }
+fn a_log_that_is_refilled_while_its_broker_is_away_is_noticed() {
+    let (harness, mock) = KafkaHarness::mocked(1);
+    mock.state().append(0, 0..3);
+    let mut reader = harness.reader(&harness.table(EARLIEST));
+    read(&mut reader, 3);
+    let mut reader = harness.restored_reader(&harness.table(EARLIEST), reader.snapshot().unwrap());
+    mock.state().append(0, [3]);
+    read(&mut reader, 1);
+    let mut state = mock.state();
+    state.logs[0].records.clear();
+    state.append(0, 10..16);
+    state.dropped_fetches = 1;
+    drop(state);
+    assert!(failure(&mut reader).contains("or has other records there"));
+}
+
+#[test]
+fn a_record_without_a_key_is_a_bad_record() {
+    let (harness, mock) = KafkaHarness::mocked(1);
+    mock.state().append(0, 0..2);
+    mock.state().logs[0].records[0].key = None;
+    mock.state().logs[0].records[1].key = Some(br#"{"id":1}"#.to_vec());
+    let keyed = format!("{EARLIEST}|key.format=json|key.fields=id");
+    let error = failure(&mut harness.reader(&harness.table(&keyed)));
+    assert!(error.contains("offset 0: the record has no key"), "{error}");
+    let lenient = harness.table(&format!("{keyed}|key.json.ignore-parse-errors=true"));
+    assert_eq!(read(&mut harness.reader(&lenient), 1), [1]);
+    let harness = harness.with_dead_letters();
+    assert_eq!(read(&mut harness.reader(&harness.table(&keyed)), 1), [1]);
+    assert_eq!(harness.rejections.take_dead_letters(u64::MAX).len(), 1);
 }

@@ -47,6 +47,7 @@ const APIS: [(ApiKey, i16); 8] = [
 pub(super) struct Stored {
     pub(super) epoch: i32,
     pub(super) key: Option<Vec<u8>>,
+    /// Empty in a tombstone.
     pub(super) value: Vec<u8>,
     /// Compaction has removed it.
     pub(super) is_removed: bool,
@@ -85,6 +86,8 @@ pub(super) struct State {
     pub(super) fetch_errors: Vec<ResponseError>,
     pub(super) throttled: u32,
     pub(super) fetches: u32,
+    /// So many of the next fetches end their connections.
+    pub(super) dropped_fetches: u32,
     /// While there are any, fetch sessions are granted, and each is ended with one of these errors at its next request.
     pub(super) session_errors: Vec<ResponseError>,
     /// The next request for the end is answered by a broker that has missed an election, and whose log ends here.
@@ -155,6 +158,10 @@ fn serve(mut stream: TcpStream, state: &Mutex<State>) -> std::io::Result<()> {
             std::thread::sleep(Duration::from_millis(10));
         }
         let mut state = state.lock().unwrap();
+        if key == ApiKey::Fetch && state.dropped_fetches > 0 {
+            state.dropped_fetches -= 1;
+            return Ok(());
+        }
         state.largest_request = state.largest_request.max(bytes);
         let response = match key {
             ApiKey::ApiVersions => respond(&header, body, |_: &ApiVersionsRequest| {
@@ -362,7 +369,8 @@ impl State {
                         continue;
                     }
                     let mut builder = BatchBuilder::default();
-                    builder.push(0, record.key.as_deref(), Some(&record.value), &[]);
+                    let value = Some(&record.value[..]).filter(|value| !value.is_empty());
+                    builder.push(0, record.key.as_deref(), value, &[]);
                     let mut batch = builder.finish(Compression::None, None).unwrap().to_vec();
                     batch[..8].copy_from_slice(&offset.to_be_bytes());
                     batch[12..16].copy_from_slice(&record.epoch.to_be_bytes());

@@ -49,6 +49,7 @@ pub(super) fn failure(reader: &mut Box<dyn SourceReader>) -> String {
 }
 
 /// Reads five records, lets `fault` happen under the reader and between a checkpoint and its restore, and reads on.
+/// Lost offsets are accepted first.
 fn after(fault: impl Fn(&Mock), expected: &[i64], warning: &str) {
     after_epochs(5, fault, expected, warning);
 }
@@ -56,7 +57,7 @@ fn after(fault: impl Fn(&Mock), expected: &[i64], warning: &str) {
 /// As [`after`], where the records from `second_epoch_start` on have been written after an election.
 fn after_epochs(second_epoch_start: i64, fault: impl Fn(&Mock), expected: &[i64], warning: &str) {
     for restores in [false, true] {
-        let (harness, mock) = KafkaHarness::mocked(1);
+        let (mut harness, mock) = KafkaHarness::mocked(1);
         mock.state().append(0, 0..second_epoch_start);
         mock.state().epoch += i32::from(second_epoch_start < 5);
         mock.state().append(0, second_epoch_start..5);
@@ -65,7 +66,11 @@ fn after_epochs(second_epoch_start: i64, fault: impl Fn(&Mock), expected: &[i64]
         let checkpoint = reader.snapshot().unwrap();
         let running = (!restores).then_some(reader);
         fault(&mock);
-        let mut reader = running.unwrap_or_else(|| open(&harness, checkpoint));
+        let mut reader = running.unwrap_or_else(|| open(&harness, checkpoint.clone()));
+        if warning.contains("has lost") {
+            assert!(harness.accept_next_loss(&mut reader).contains(warning));
+            reader = open(&harness, checkpoint);
+        }
         assert_eq!(read(&mut reader, expected.len()), expected);
         let warnings = harness.warnings();
         assert!(

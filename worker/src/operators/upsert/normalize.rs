@@ -17,11 +17,8 @@ use std::sync::Arc;
 
 const UNKNOWN_KEYS: &str =
     "deletions and retractions that were skipped because the job has no row of their key";
-const UNKNOWN_KEY_CAUSES: &str = "the row was inserted before the job's start position, has expired by table.exec.state.ttl, or was deleted \
-     twice";
-
-const REPEATED_KEYS: &str = "inserts of a key that the job had already";
-const REPEATED_KEY_EFFECT: &str = "the row is replaced, but if it is part of a repeated snapshot, rows that were deleted before that snapshot stay in the result";
+const UNKNOWN_KEY_CAUSES: &str = "the row was inserted before the job's start position, has expired by \
+     table.exec.state.ttl, or was deleted twice";
 
 /// The rule of a [`holdfast_dataflow::operator::NormalizeSpec`].
 pub struct Normalize {
@@ -67,12 +64,6 @@ impl UpsertRule for Normalize {
             let is_known = state.table.get(*slot).newest().is_some();
             if is_replaced && (is_known || self.by_key && !self.is_filtered) {
                 continue;
-            }
-            if is_known && kind == RowKind::Insert {
-                self.warnings.report(REPEATED_KEYS, 1, || {
-                    let key = describe_key(&rows.batch, &state.key, row);
-                    format!("{key}; {REPEATED_KEY_EFFECT}")
-                });
             }
             let old = state.table.get_mut(*slot).pop();
             values.clear();

@@ -67,7 +67,7 @@ fn put_text(column: &mut ColumnBuilder, text: &[u8]) -> Option<Result<(), Decode
         (ValueEncoding::Bits, _) if is_numeric => Some(put_bits(column, &STANDARD.decode(text).ok()?)),
         (ValueEncoding::Inferred(_), &mut ColumnValues::Decimal(_, precision, scale)) => {
             let bytes = as_base64(column, text, precision)?;
-            Some(put_decimal(column, &bytes, scale.cast_signed()))
+            Some(bytes.and_then(|bytes| put_decimal(column, &bytes, scale.cast_signed())))
         }
         (ValueEncoding::MySql | ValueEncoding::Latin1, values @ ColumnValues::Bool(_)) => {
             put_tiny_boolean(values, lexical_core::parse(text).ok()?).map(Ok)
@@ -87,8 +87,8 @@ fn put_text(column: &mut ColumnBuilder, text: &[u8]) -> Option<Result<(), Decode
 }
 
 /// The bytes of a decimal in a message without a schema; `None` if it is written in digits. Few strings, such as `1234`, are
-/// valid both ways. They are read as the column's other values were.
-fn as_base64(column: &mut ColumnBuilder, text: &[u8], precision: u8) -> Option<Vec<u8>> {
+/// valid both ways. They are read as the column's other values were, and rejected before any.
+fn as_base64(column: &mut ColumnBuilder, text: &[u8], precision: u8) -> Option<Result<Vec<u8>, DecodeError>> {
     let state = &mut column.encoding;
     let Some(bytes) = base64_number(text) else {
         state.last_decimal = Some(DecimalMode::Digits);
@@ -100,15 +100,18 @@ fn as_base64(column: &mut ColumnBuilder, text: &[u8], precision: u8) -> Option<V
     match state.last_decimal {
         Some(DecimalMode::Base64) => {
             state.assumption = Some(Assumption::DeclaredScale);
-            Some(bytes)
+            Some(Ok(bytes))
         }
         Some(DecimalMode::Digits) => None,
         None => {
             let fits = unscaled(&bytes)?.to_i128()?.unsigned_abs() < 10u128.pow(precision.into());
-            state.assumption = fits.then_some(Assumption::DigitsOrBase64);
-            // Debezium writes digits without a plus sign, an exponent or leading zeros.
-            let is_canonical = text.iter().all(u8::is_ascii_digit) && !text.starts_with(b"0");
-            (fits && !is_canonical).then_some(bytes)
+            fits.then(|| {
+                Err(column.invalid_value(text).with_advice(
+                    "it is valid both as digits and as base64; if Debezium runs with its default, set \
+                     'debezium-json.decimal.handling.mode' = 'precise'; if it writes digits, set \
+                     'debezium-json.decimal.handling.mode' = 'string'",
+                ))
+            })
         }
     }
 }

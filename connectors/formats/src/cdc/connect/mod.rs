@@ -147,11 +147,10 @@ pub(crate) fn for_each_column(columns: &mut [ColumnBuilder], visit: &mut impl Fn
     }
 }
 
-/// A reading that the message does not prove. Each is counted and reported as a warning.
+/// A reading that the message does not prove. Each is reported as a warning or as a loss.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Assumption {
     DeclaredScale,
-    DigitsOrBase64,
     TimestampUnit(TimeUnit),
     TimeUnit(TimeUnit),
     Utc,
@@ -160,13 +159,17 @@ pub(crate) enum Assumption {
 }
 
 impl Assumption {
+    /// Whether the table's declaration does not state it either. That makes it a loss.
+    pub(crate) fn is_guess(self) -> bool {
+        matches!(self, Self::TimestampUnit(_) | Self::TimeUnit(_))
+    }
+
     /// What happened, as a plural that a number can follow.
     pub(crate) fn what(self) -> &'static str {
         match self {
             Self::DeclaredScale => {
                 "base64 decimals read with their column's scale, since the message has no schema"
             }
-            Self::DigitsOrBase64 => "decimals that are valid both as digits and as base64",
             Self::TimestampUnit(_) => "timestamps whose unit was inferred, since the message has no schema",
             Self::TimeUnit(_) => "times whose unit was inferred, since the message has no schema",
             Self::Utc => "timestamps with a time zone converted to UTC",
@@ -183,18 +186,16 @@ impl Assumption {
                  'debezium-json.decimal.handling.mode' = 'precise' confirms that"
                     .to_owned()
             }
-            Self::DigitsOrBase64 => {
-                "if Debezium runs with its default, set 'debezium-json.decimal.handling.mode' = 'precise'; \
-                 if it writes digits, set 'debezium-json.decimal.handling.mode' = 'string'"
-                    .to_owned()
-            }
             Self::TimestampUnit(unit) => format!(
-                "read as {}; if that is the unit, declare the column TIMESTAMP({})",
+                "the message has no schema, and the number is no likely date in the unit of the declared precision; if it counts \
+                 {}, declare the column TIMESTAMP({}); accepting this loss infers each value's unit from its size",
                 units::name(unit),
                 digits::precision(unit)
             ),
             Self::TimeUnit(unit) => format!(
-                "read as {}; with Kafka Connect's value.converter.schemas.enable=true each message names the unit",
+                "the message has no schema, and the number is a time both in {0} and in microseconds; if the database's column \
+                 has at most 3 fractional digits, accept this loss, which reads {0}; otherwise set Kafka Connect's \
+                 value.converter.schemas.enable=true, or read the number as a BIGINT",
                 units::name(unit)
             ),
             Self::Utc => "the value has a time zone: declare the column TIMESTAMP_LTZ(6)".to_owned(),

@@ -16,7 +16,7 @@ const RECENT_DAYS: Range<i64> = 7_305..84_006;
 /// Distances from 1970 at which no other unit gives a date within the same distances: 84 days to 230 years.
 const UNAMBIGUOUS_DAYS: Range<i64> = 84..84_006;
 
-/// A unit, and whether the message leaves no doubt of it.
+/// A unit, and whether the declared type or the database states it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) struct Inferred {
     pub unit: TimeUnit,
@@ -51,9 +51,10 @@ pub(super) fn of_timestamp(count: i64, declared: TimeUnit) -> Inferred {
     let unit = units()
         .find(|unit| is_limit(count, *unit) || RECENT_DAYS.contains(&days(count, *unit)))
         .or_else(|| units().find(|unit| SQL_DAYS.contains(&days(count, *unit))));
+    let unit = unit.unwrap_or(Nanosecond);
     Inferred {
-        unit: unit.unwrap_or(Nanosecond),
-        is_certain: false,
+        unit,
+        is_certain: unit == declared,
     }
 }
 
@@ -70,7 +71,7 @@ pub(super) fn of_time(count: i64, database: SourceDatabase) -> Inferred {
     };
     Inferred {
         unit,
-        is_certain: !may_be_millis,
+        is_certain: !may_be_millis || database == SourceDatabase::MySql,
     }
 }
 
@@ -100,8 +101,8 @@ mod tests {
             (253_402_300_799_999_999, Millisecond, Microsecond, false),
             (1_714_557_600_123_456_789, Millisecond, Nanosecond, false),
             (1_714_557_600_123, Microsecond, Millisecond, false),
-            (86_400_000_000, Microsecond, Microsecond, false),
-            (32_503_680_000_000, Millisecond, Millisecond, false),
+            (86_400_000_000, Microsecond, Microsecond, true),
+            (32_503_680_000_000, Millisecond, Millisecond, true),
         ] {
             assert_eq!(
                 of_timestamp(count, declared),

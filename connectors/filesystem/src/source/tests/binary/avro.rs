@@ -92,16 +92,6 @@ fn a_long_that_a_union_with_double_would_round_is_refused() {
         .read(D::Float64)
         .unwrap_err();
     assert!(error.contains("9007199254740993 of a union"), "{error}");
-
-    // Here the table has chosen the type that rounds.
-    let harness = SourceHarness::new();
-    let longs = file(r#"["long","null"]"#, &records);
-    assert_eq!(longs.read_in(&harness, &[("v", D::Float64)]).unwrap().len(), 3);
-    let warning = harness.warnings.list().remove(0);
-    assert!(
-        warning.count == 1 && warning.example.contains("/f: column 'v'"),
-        "{warning}"
-    );
 }
 
 #[test]
