@@ -235,8 +235,8 @@ fn hold_together(constrained: Vec<&mut SinkGuarantee>) {
 }
 
 impl JobGraph {
-    /// Sets [`TableSpec::guarantee`] of every sink, and [`TableSpec::precedes_held_sink`] of every source. The tables must have
-    /// their descriptors.
+    /// Sets [`TableSpec::guarantee`] of every sink, [`TableSpec::precedes_held_sink`] of every source, and
+    /// [`TableSpec::needs_order`] of a scan with a watermark. The tables must have their descriptors.
     pub fn attach_guarantees(&mut self, registry: &dyn ConnectorRegistry, may_hold: bool) {
         let mut outputs: Vec<Option<RepeatedOutput>> = Vec::new();
         let mut constrained = Vec::new();
@@ -265,6 +265,9 @@ impl JobGraph {
         for node in self.vertices.iter_mut().flat_map(|vertex| &mut vertex.chain) {
             if let OperatorSpec::Source(source) = &mut node.spec {
                 source.table.precedes_held_sink = has_held_sink;
+                // A scan sorts its rows by a key to resume by, which would make them late.
+                source.table.needs_order |=
+                    source.table.descriptor.scans_mutable_rows && source.watermark.is_some();
             }
         }
     }

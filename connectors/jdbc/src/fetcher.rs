@@ -1,59 +1,23 @@
 //! The task that reads a subtask's splits from the database, one after the other.
 //!
-//! Rows come in the table's own order, as in Flink: sorting by other columns would make rows late. After an interruption a
-//! split resumes by skipping the rows that were emitted. Their checksum shows whether they are unchanged; if not, the split
-//! is read again and the job reports a warning.
+//! A split is read in the order of a key, and resumes after the last key that it has emitted. Without a key it resumes by
+//! skipping as many rows as it has emitted, and their checksum must be unchanged (docs/internals/adr/0102).
 
+use super::position::{RowChecksum, ScanPosition};
 use super::table::JdbcTable;
 use futures::TryStreamExt;
-use holdfast_dataflow::connector::SourceContext;
-use holdfast_sql_client::{Error, Range, TableScanner, TextRows};
+use holdfast_common::features::SCAN_KEYS;
+use holdfast_dataflow::connector::{ConnectorError, SourceContext};
+use holdfast_dataflow::loss::Loss;
+use holdfast_sql_client::{Error, Range, TableLocation, TableScanner, TextRows};
 use std::sync::Arc;
 use tokio::sync::mpsc;
-use xxhash_rust::xxh3::xxh3_64_with_seed;
 
 /// Long rows end a batch early.
 const BATCH_BYTES_MAX: usize = 4 << 20;
 /// New connections for one split; after them the job's restart strategy decides.
 const RETRIES_MAX: u32 = 3;
-
-/// What was emitted of a split.
-#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
-pub(super) struct ScanPosition {
-    rows: u64,
-    /// The sum of the rows' hashes, which does not depend on their order.
-    checksum: u64,
-}
-
-impl ScanPosition {
-    const VERSION: u8 = 1;
-
-    pub(super) fn pass(&mut self, row: &[Option<Vec<u8>>]) {
-        let hash = row.iter().fold(0, |hash: u64, value| match value {
-            Some(text) => xxh3_64_with_seed(text, hash),
-            None => xxh3_64_with_seed(b"", !hash),
-        });
-        self.rows += 1;
-        self.checksum = self.checksum.wrapping_add(hash);
-    }
-
-    pub(super) fn encode(self) -> Vec<u8> {
-        [
-            &[Self::VERSION][..],
-            &self.rows.to_le_bytes(),
-            &self.checksum.to_le_bytes(),
-        ]
-        .concat()
-    }
-
-    pub(super) fn decode(bytes: &[u8]) -> Option<Self> {
-        let (rows, checksum) = bytes.strip_prefix(&[Self::VERSION])?.split_first_chunk()?;
-        Some(Self {
-            rows: u64::from_le_bytes(*rows),
-            checksum: u64::from_le_bytes(checksum.try_into().ok()?),
-        })
-    }
-}
+const READ_AGAIN: &str = "partitions that a scan has read again, so that their rows can count twice";
 
 #[derive(Clone)]
 pub(super) struct ScanSplit {
@@ -64,15 +28,42 @@ pub(super) struct ScanSplit {
     pub finished: bool,
 }
 
+/// The split's position after each row of a batch.
+pub(super) struct BatchPositions {
+    before: ScanPosition,
+    checksums: Vec<RowChecksum>,
+    keys: TextRows,
+}
+
+impl BatchPositions {
+    fn new(before: &ScanPosition) -> Self {
+        Self {
+            before: before.clone(),
+            checksums: Vec::new(),
+            keys: TextRows::new(before.key.len()),
+        }
+    }
+
+    pub(super) fn after(&self, row: usize) -> ScanPosition {
+        let key = self.keys.row(row).take(self.before.key.len());
+        ScanPosition {
+            emitted: self.checksums[row],
+            last_key: key.map(|value| value.map(Vec::from)).collect(),
+            ..self.before.clone()
+        }
+    }
+}
+
 pub(super) enum ScanEvent {
-    /// Rows of the split with this index, and its position behind each.
-    Rows(usize, TextRows, Vec<ScanPosition>),
+    /// Rows of the split with this index.
+    Rows(usize, TextRows, Box<BatchPositions>),
     Finished(usize),
-    Failed(Error),
+    Failed(ConnectorError),
 }
 
 enum ScanOutcome {
     Finished,
+    /// The rows that were emitted cannot be told from the others.
     Changed,
 }
 
@@ -81,6 +72,12 @@ pub(super) struct JdbcFetcher {
     /// The indexes of the columns that are read.
     pub columns: Vec<usize>,
     pub batch_rows: usize,
+    /// Sorting by a key would make rows late.
+    pub keeps_stored_order: bool,
+    /// The [`ScanPosition::location`] of any restored split.
+    pub first_location: Option<TableLocation>,
+    /// The greatest [`ScanPosition::losses`] of all restored splits, which is the same in all subtasks.
+    pub losses: u32,
     pub arrivals: mpsc::Sender<ScanEvent>,
     pub context: SourceContext,
 }
@@ -100,71 +97,125 @@ impl JdbcFetcher {
         self.context.wake.wake();
     }
 
-    async fn read_all(&self, splits: Vec<ScanSplit>) -> Result<(), Error> {
-        let mut scanner = TableScanner::open(&self.table.remote).await?;
+    async fn read_all(&self, splits: Vec<ScanSplit>) -> Result<(), ConnectorError> {
+        let failed = |error: Error| self.table.failed(&error);
+        let opening = TableScanner::open(&self.table.remote, self.first_location.as_ref());
+        let mut scanner = opening.await.map_err(failed)?;
         for (index, mut split) in splits
             .into_iter()
             .enumerate()
             .filter(|(_, split)| !split.finished)
         {
+            let restored = split.position.clone();
             let mut retries = 0;
             loop {
                 match self.read(&mut scanner, index, &mut split).await {
                     Ok(ScanOutcome::Finished) => break,
-                    Ok(ScanOutcome::Changed) => {
-                        let what = "rows may be repeated: their table changed while its scan was interrupted";
-                        let emitted = std::mem::take(&mut split.position).rows;
-                        self.context
-                            .warnings
-                            .report(what, emitted, || format!("{}, {}", self.table, split.id));
-                    }
+                    Ok(ScanOutcome::Changed) => self.begin_again(&mut split, &restored)?,
                     Err(error) if error.kind.is_retriable() && retries < RETRIES_MAX => {
                         retries += 1;
                         tracing::warn!(table = self.table.remote.name, %error, retries, "resuming the scan on a new connection");
                     }
-                    Err(error) => return Err(error),
+                    Err(error) => return Err(failed(error)),
                 }
-                scanner = scanner.reopen().await?;
+                scanner = scanner.reopen().await.map_err(failed)?;
             }
             self.send(ScanEvent::Finished(index)).await;
         }
         Ok(())
     }
 
+    /// Resets a split whose emitted rows have changed, if a user has accepted that they are repeated.
+    fn begin_again(&self, split: &mut ScanSplit, restored: &ScanPosition) -> Result<(), ConnectorError> {
+        let changed = format!(
+            "{}: the first {} rows of {} have changed while their scan was interrupted, and it has no key to resume by",
+            self.table, split.position.emitted.rows, split.id
+        );
+        // The rows up to the last checkpoint may be unchanged.
+        if split.position != *restored {
+            return Err(ConnectorError::io(changed));
+        }
+        let message = format!(
+            "{changed}; run the job again while the table does not change, or give the table a primary key; if the job goes on, \
+             it reads the partition again, and those rows count twice"
+        );
+        let occurrence = format!("{} {}", self.table.name, self.losses);
+        let loss = Loss::new(READ_AGAIN, &occurrence, message);
+        self.context.warnings.block_unless_accepted(&loss)?;
+        split.position = ScanPosition {
+            losses: self.losses + 1,
+            ..ScanPosition::default()
+        };
+        Ok(())
+    }
+
+    /// Chooses the order of a split that has emitted no row.
+    fn begin(&self, scanner: &TableScanner, position: &mut ScanPosition) {
+        if self.context.feature_level >= SCAN_KEYS {
+            position.location = scanner.location().cloned();
+            position.key = match self.keeps_stored_order {
+                true => scanner.clustered_key(),
+                false => scanner.key(),
+            };
+        }
+    }
+
     async fn read(
         &self,
-        scanner: &mut TableScanner<'_>,
+        scanner: &mut TableScanner,
         index: usize,
         split: &mut ScanSplit,
     ) -> Result<ScanOutcome, Error> {
-        let mut rows = scanner.scan(&self.columns, split.range.as_ref()).await?;
-        let mut position = ScanPosition::default();
-        while position.rows < split.position.rows
+        let range = split.range.as_ref();
+        let position = &mut split.position;
+        let locations = position.location.as_ref().zip(scanner.location());
+        let is_same_table = locations.is_none_or(|(stored, found)| stored.is_same_table(found));
+        let bound = if position.emitted.rows == 0 {
+            self.begin(scanner, position);
+            None
+        } else if is_same_table {
+            scanner
+                .bound_after(&position.key, &position.last_key, range)
+                .await?
+        } else {
+            None
+        };
+        let mut rows = scanner
+            .scan(&self.columns, range, &position.key, bound.as_ref())
+            .await?;
+        // A scan without columns has one NULL in each row.
+        let width = self.columns.len().max(1);
+        let mut checksum = bound.map_or_else(RowChecksum::default, |_| position.emitted);
+        while checksum.rows < position.emitted.rows
             && let Some(row) = rows.try_next().await?
         {
-            position.pass(&row);
+            checksum.add(&row[..width]);
         }
-        if position != split.position {
+        if checksum != position.emitted {
             return Ok(ScanOutcome::Changed);
         }
-        let mut pending = TextRows::new(self.columns.len());
-        let mut positions = Vec::new();
-        while let Some(row) = rows.try_next().await? {
-            position.pass(&row);
-            positions.push(position);
-            for value in &row {
-                pending.push(value.as_deref());
+        loop {
+            let mut batch = TextRows::new(width);
+            let mut positions = Box::new(BatchPositions::new(position));
+            let mut has_ended = false;
+            while batch.count() < self.batch_rows && batch.bytes() < BATCH_BYTES_MAX {
+                let Some(row) = rows.try_next().await? else {
+                    has_ended = true;
+                    break;
+                };
+                let (values, key) = row.split_at(width);
+                checksum.add(values);
+                positions.checksums.push(checksum);
+                values.iter().for_each(|value| batch.push(value.as_deref()));
+                key.iter().for_each(|value| positions.keys.push(value.as_deref()));
             }
-            if pending.count() >= self.batch_rows || pending.bytes() >= BATCH_BYTES_MAX {
-                let full = std::mem::replace(&mut pending, TextRows::new(self.columns.len()));
-                self.send(ScanEvent::Rows(index, full, std::mem::take(&mut positions)))
-                    .await;
-                split.position = position;
+            if let Some(last) = batch.count().checked_sub(1) {
+                *position = positions.after(last);
+                self.send(ScanEvent::Rows(index, batch, positions)).await;
+            }
+            if has_ended {
+                return Ok(ScanOutcome::Finished);
             }
         }
-        if pending.count() > 0 {
-            self.send(ScanEvent::Rows(index, pending, positions)).await;
-        }
-        Ok(ScanOutcome::Finished)
     }
 }

@@ -1,16 +1,15 @@
 //! Writes a subtask's flushes to the database, and deals with the rows that it rejects. The client retries lost transactions.
 
+use super::context::SubtaskContext;
 use super::json;
-use super::location;
 use super::replay::ReplayConflicts;
 use super::table::JdbcTable;
 use holdfast_base::async_sink::{self, FlushQueue, Flusher, WriteObstacle, WriteReport};
 use holdfast_dataflow::connector::{ConnectorError, ConnectorErrorKind, SinkContext};
 use holdfast_dataflow::rejection::{RecordOrigin, Rejected};
 use holdfast_dataflow::warnings::REPLAY_CONFLICTS;
-use holdfast_sql_client::{ChangeBuffer, Error, Reporter, TableLocation, TableWarning, TableWriter};
+use holdfast_sql_client::{ChangeBuffer, Error, TableWriter};
 use std::collections::VecDeque;
-use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 use tokio::time::Instant;
 
@@ -21,45 +20,7 @@ const SUCCESSOR_TIMEOUT: Duration = Duration::from_secs(2);
 const PENDING_BYTES_MAX: usize = 32 << 20;
 const SUPERSEDED: &str =
     "changes skipped because they conflict with another row and a later change replaces them";
-const OTHER_TABLE: &str = "table names that lead to another schema than when the job began";
 const ROW_REMEDY: &str = "correct or filter out the row in the query, or change the database's table";
-
-struct WarningReporter<'a> {
-    table: &'a JdbcTable,
-    context: &'a SinkContext,
-    /// The encoded [`TableLocation`] that the sink has found first, in any attempt.
-    first_location: Arc<OnceLock<Vec<u8>>>,
-}
-
-impl Reporter for WarningReporter<'_> {
-    fn warn(&self, warning: &TableWarning) {
-        // All subtasks see the same table, and their warnings are added up.
-        if self.context.subtask == 0 {
-            tracing::warn!(table = %self.table, example = warning.example, "{}", warning.what);
-            self.count(warning, 1);
-        }
-    }
-
-    fn count(&self, warning: &TableWarning, rows: u64) {
-        let example = || format!("{}: {}", self.table, warning.example);
-        self.context.warnings.report(warning.what, rows, example);
-    }
-
-    fn locate(&self, current: &TableLocation) {
-        let first = location::decode(self.first_location.get_or_init(|| location::encode(current)));
-        if let Some(first) = first
-            && !location::is_same_table(&first, current)
-        {
-            self.context.warnings.set(OTHER_TABLE, 1, || {
-                format!(
-                    "{}: the search path now leads to schema {}, and the job's earlier rows are in schema {}; put the schema \
-                     into 'table-name' with `holdfast update`, which backfills the table where it can",
-                    self.table, current.schema, first.schema
-                )
-            });
-        }
-    }
-}
 
 pub(super) async fn run(
     table: &JdbcTable,
@@ -69,16 +30,12 @@ pub(super) async fn run(
 ) -> Result<(), ConnectorError> {
     let name = format!("{} {}", context.uid, context.subtask);
     let fence = super::table::fence(context.job, context.attempt, &name);
-    let reporter = WarningReporter {
-        table,
-        context,
-        first_location: queue.state(),
-    };
+    let subtask = SubtaskContext::new(table, context, queue.state());
     let flusher = JdbcFlusher {
         table,
         context,
         is_open: false,
-        writer: TableWriter::new(&table.remote, fence, context.parallelism, retries_max, &reporter),
+        writer: TableWriter::new(&table.remote, fence, context.parallelism, retries_max, &subtask),
         pending: ChangeBuffer::new(table.remote.columns.len()),
         next: 0,
         first_ordinal: 0,

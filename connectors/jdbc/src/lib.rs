@@ -4,14 +4,15 @@
 pub mod array;
 mod cache;
 mod catalog;
+mod context;
 pub mod decode;
 mod encode;
 mod fetcher;
 mod flusher;
 mod json;
-mod location;
 mod lookup;
 mod option_tables;
+mod position;
 mod replay;
 mod sink;
 mod source;

@@ -20,9 +20,10 @@ pub(crate) const JDBC: OptionTable = option_table! { "jdbc":
         "The sink flushes after this many rows or this much time. `0` disables either trigger. It always flushes at a \
         checkpoint and at 8 MiB of rows.";
     Used ["sink.max-retries"] = "`3`", "How often a transaction is retried after a lost connection, a timeout or a deadlock";
-    Used ["sink.truncate.enabled"] = "`true`",
-        "Whether the `TRUNCATE` of a CDC source empties this table if it has exactly the keys that the job has written. \
-        Turn it off if the table has another writer.";
+    Used ["sink.truncate.enabled"],
+        "By default, the `TRUNCATE` of a CDC source empties this table if it has exactly the keys that the job has written. \
+        `true` declares that the table has no other writer, so the number of rows suffices for keys that cannot be compared. \
+        `false` never empties the table.";
     Used ["sink.parallelism"] = "The job's parallelism", "The number of sink subtasks. Each has one connection.";
     Used ["scan.partition.column", "scan.partition.num", "scan.partition.lower-bound", "scan.partition.upper-bound"],
         "Split a scan into ranges of a numeric column, which subtasks read in parallel. As in Flink, rows with NULL or \

@@ -12,16 +12,13 @@ use holdfast_dataflow::connector::{Changelog, ConnectorError, RowKind, SinkConte
 use holdfast_dataflow::graph::TableSpec;
 use holdfast_dataflow::resnapshot::{TruncateContext, WrittenRows};
 use holdfast_runtime::io_pool;
-use holdfast_sql_client::{ChangeBuffer, ExpectedRows, JdbcErrorKind};
+use holdfast_sql_client::{ChangeBuffer, ExpectedRows, JdbcErrorKind, TableSharing};
 use std::time::Duration;
 
 /// A buffer of this size is flushed whatever the options say.
 const BUFFER_BYTES_MAX: usize = 8 << 20;
 /// A `DELETE` of all rows takes as long as the table is large.
 const TRUNCATE_TIMEOUT: Duration = Duration::from_secs(3600);
-const KEYS_NOT_COMPARED: &str = "tables that were emptied because they had as many rows as the job had written, although their keys could not be compared";
-const DECLARED_SHARED: &str = "it has 'sink.truncate.enabled' = 'false', so it is not emptied; if only this job writes to it, \
-    remove that option with `holdfast update`";
 const CONSTANT_KEY: &str = "another writer's keys may differ from the job's only in a constant or metadata, which is not \
     compared, so set 'sink.truncate.enabled' = 'false' with `holdfast update` before you delete any rows";
 
@@ -29,8 +26,8 @@ pub(crate) struct JdbcSink {
     table: JdbcTable,
     flush: FlushPolicy,
     retries_max: u32,
-    /// False if the user has declared that the table has another writer.
-    is_exclusive: bool,
+    /// The option `sink.truncate.enabled`, which declares whether the table has no other writer.
+    is_exclusive: Option<bool>,
 }
 
 impl JdbcSink {
@@ -52,7 +49,7 @@ impl JdbcSink {
                 debloats: true,
             },
             retries_max: options.value("sink.max-retries")?.unwrap_or(3),
-            is_exclusive: options.value("sink.truncate.enabled")?.unwrap_or(true),
+            is_exclusive: options.value("sink.truncate.enabled")?,
         })
     }
 }
@@ -132,36 +129,38 @@ impl AsyncTable for JdbcSink {
             checksum: keys.map_or(0, |keys| keys.sum),
         };
         let remote = self.table.remote.clone();
-        let sharing = (!self.is_exclusive).then_some(DECLARED_SHARED);
+        let sharing = match self.is_exclusive {
+            Some(true) => TableSharing::Exclusive,
+            Some(false) => TableSharing::Shared,
+            None if context.has_constant_key => TableSharing::UnknownByKeys,
+            None => TableSharing::Unknown,
+        };
+        let warnings = context.warnings.clone();
+        let name = self.table.name.clone();
+        let accept = move |loss| table::accept(&warnings, &name, loss);
         let fence = table::fence(context.job, context.attempt, &format!("truncate {self}"));
         let lease = context.lease.clone();
         let outcome = io_pool::block_on(TRUNCATE_TIMEOUT, move || async move {
             // A suspended transaction would keep its locks, also after its attempt has ended. So it is dropped and retried.
             until_suspended(
                 &lease,
-                Box::pin(remote.truncate(&expected, sharing, fence)).as_mut(),
+                Box::pin(remote.truncate(&expected, sharing, fence, accept)).as_mut(),
             )
             .await
         });
-        let by_number_alone = outcome
+        outcome
             .map_err(|error| ConnectorError::io(format!("{self}: {error}")).caused_by(error))?
             .ok_or_else(|| {
                 ConnectorError::io(format!("{self}: the worker was paused, or its attempt has ended"))
             })?
             .map_err(|error| {
                 let mut failure = self.table.failed(&error);
-                if context.has_constant_key && self.is_exclusive && error.kind == JdbcErrorKind::Refused {
+                let may_be_shared = context.has_constant_key && sharing != TableSharing::Shared;
+                if may_be_shared && error.kind == JdbcErrorKind::Refused {
                     failure.message = format!("{}; {CONSTANT_KEY}", failure.message);
                 }
                 failure
-            })?;
-        let advice = || format!("if {self} has another writer, set 'sink.truncate.enabled' = 'false'");
-        context.warnings.report(
-            KEYS_NOT_COMPARED,
-            u64::from(by_number_alone || context.has_constant_key),
-            advice,
-        );
-        Ok(())
+            })
     }
 
     async fn run(

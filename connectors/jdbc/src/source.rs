@@ -1,8 +1,9 @@
 //! The source: divides a table into splits, and converts the fetched rows into batches on the slot thread.
 
 use super::decode::{self, JdbcDecodeError};
-use super::fetcher::{JdbcFetcher, ScanEvent, ScanPosition, ScanSplit};
+use super::fetcher::{BatchPositions, JdbcFetcher, ScanEvent, ScanSplit};
 use super::lookup::{JdbcLookup, LookupOptions};
+use super::position::ScanPosition;
 use super::table::{self, JdbcTable};
 use arrow::array::new_null_array;
 use arrow::record_batch::{RecordBatch, RecordBatchOptions};
@@ -35,6 +36,7 @@ pub(crate) struct JdbcSource {
     pub(super) columns: Vec<usize>,
     partitions: Arc<[Option<Range>]>,
     batch_rows: usize,
+    needs_order: bool,
     /// They matter only to a lookup join.
     lookup: Result<LookupOptions, ConnectorError>,
 }
@@ -52,6 +54,7 @@ impl JdbcSource {
             partitions: partitions(&options)?.into(),
             batch_rows: table::rows(&options, "scan.fetch-size", 0)?
                 .map_or(BATCH_ROWS, |rows| rows.min(BATCH_ROWS)),
+            needs_order: spec.needs_order,
             lookup: LookupOptions::new(&options),
         })
     }
@@ -157,6 +160,13 @@ impl Source for JdbcSource {
         context: SourceContext,
         restored: Vec<SplitState>,
     ) -> Result<Box<dyn SourceReader>, ConnectorError> {
+        let positions = || {
+            restored
+                .iter()
+                .filter_map(|state| ScanPosition::decode(&state.position))
+        };
+        let first_location = positions().find_map(|position| position.location);
+        let losses = positions().map(|position| position.losses).max();
         let restored: BTreeMap<_, _> = restored.iter().map(|state| (&state.split_id, state)).collect();
         let all = self.partitions.iter().enumerate();
         let mut splits = Vec::new();
@@ -187,6 +197,9 @@ impl Source for JdbcSource {
             table: self.table.clone(),
             columns: self.columns.clone(),
             batch_rows: self.batch_rows,
+            keeps_stored_order: self.needs_order,
+            first_location,
+            losses: losses.unwrap_or(0),
             arrivals: sender,
             context,
         };
@@ -212,8 +225,7 @@ struct JdbcReader {
 struct PendingRows {
     split: usize,
     rows: RecordBatch,
-    /// The split's position behind each row.
-    positions: Vec<ScanPosition>,
+    positions: Box<BatchPositions>,
     emitted: usize,
 }
 
@@ -225,7 +237,7 @@ impl JdbcReader {
             rows: pending.rows.slice(pending.emitted, count),
         };
         pending.emitted += count;
-        self.splits[pending.split].position = pending.positions[pending.emitted - 1];
+        self.splits[pending.split].position = pending.positions.after(pending.emitted - 1);
         self.pending = (pending.emitted < pending.rows.num_rows()).then_some(pending);
         SourcePoll::Batch(batch)
     }
@@ -251,7 +263,7 @@ impl SourceReader for JdbcReader {
                 self.splits[split].finished = true;
                 Ok(SourcePoll::SplitFinished(split))
             }
-            Ok(ScanEvent::Failed(error)) => Err(table.failed(&error)),
+            Ok(ScanEvent::Failed(error)) => Err(error),
             Err(_) if self.splits.iter().rev().all(|split| split.finished) => Ok(SourcePoll::End),
             Err(TryRecvError::Empty) => Ok(SourcePoll::Pending(FALLBACK_POLL_INTERVAL)),
             Err(TryRecvError::Disconnected) => Err(table.ended()),

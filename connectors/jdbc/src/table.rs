@@ -5,10 +5,13 @@ use arrow::datatypes::{DataType, SchemaRef, TimeUnit};
 use holdfast_common::{AttemptId, JobId};
 use holdfast_dataflow::connector::{ConnectorError, ConnectorErrorKind};
 use holdfast_dataflow::graph::TableSpec;
+use holdfast_dataflow::loss::Loss;
 use holdfast_dataflow::option_table::keys_of;
 use holdfast_dataflow::options::Options;
+use holdfast_dataflow::warnings::Warnings;
 use holdfast_sql_client::{
-    ColumnDefinition, DatabaseUrl, DeclaredType, SqlDialect, TableDefinition, WriterFence,
+    ColumnDefinition, DatabaseUrl, DeclaredType, Error, JdbcErrorKind, SqlDialect, TableDefinition,
+    TableLoss, WriterFence,
 };
 use std::time::Duration;
 
@@ -26,10 +29,18 @@ pub(super) fn fence(job: JobId, attempt: AttemptId, name: &str) -> WriterFence {
     }
 }
 
+/// Lets the client go past a loss of the script's table `name`, if a user has accepted it.
+pub(super) fn accept(warnings: &Warnings, name: &str, loss: TableLoss) -> Result<(), Error> {
+    let loss = Loss::new(loss.kind, &format!("{name} {}", loss.occurrence), loss.message);
+    let accepted = warnings.block_unless_accepted(&loss);
+    accepted.map_err(|error| Error::loss(&error.to_string()))
+}
+
 pub(super) const TASK_ENDED: &str = "the database task ended unexpectedly";
 
 pub(super) struct JdbcTable {
-    name: String,
+    /// As the script names it.
+    pub name: String,
     pub schema: SchemaRef,
     pub remote: TableDefinition,
 }
@@ -82,10 +93,11 @@ impl JdbcTable {
         })
     }
 
-    pub(super) fn failed(&self, error: &holdfast_sql_client::Error) -> ConnectorError {
-        let kind = match error.kind.is_permanent() {
-            true => ConnectorErrorKind::Data,
-            false => ConnectorErrorKind::Io,
+    pub(super) fn failed(&self, error: &Error) -> ConnectorError {
+        let kind = match error.kind {
+            JdbcErrorKind::Loss => ConnectorErrorKind::Loss,
+            kind if kind.is_permanent() => ConnectorErrorKind::Data,
+            _ => ConnectorErrorKind::Io,
         };
         ConnectorError::new(kind, format!("{self}: {error}")).caused_by(error.clone())
     }

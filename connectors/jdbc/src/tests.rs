@@ -1,7 +1,7 @@
 //! What needs no server. The tests `jdbc_…` of the end-to-end suite have real ones.
 #![allow(clippy::unwrap_used)]
 
-use super::fetcher::ScanPosition;
+use super::position::ScanPosition;
 use super::{JdbcSink, JdbcSource, decode, encode, source};
 use arrow::array::{Array, ListBuilder, StringBuilder};
 use arrow::datatypes::DataType;
@@ -66,11 +66,21 @@ fn values_that_do_not_fit_are_refused() {
 fn positions_round_trip_and_distinguish_null_from_empty() {
     let [null, empty] = [None, Some(Vec::new())].map(|value| {
         let mut position = ScanPosition::default();
-        position.pass(&[value]);
+        position.emitted.add(&[value]);
         position
     });
     assert_ne!(null, empty);
-    assert_eq!(ScanPosition::decode(&null.encode()), Some(null));
+    assert_eq!(null.encode().len(), 17, "the format of release 0.5.0");
+    let by_key = ScanPosition {
+        key: vec!["a".to_owned(), "b".to_owned()],
+        last_key: vec![None, Some(Vec::new())],
+        location: holdfast_sql_client::TableLocation::decode(b"7 blue"),
+        losses: 3,
+        ..empty
+    };
+    for position in [null, by_key] {
+        assert_eq!(ScanPosition::decode(&position.encode()), Some(position));
+    }
     assert_eq!(ScanPosition::decode(&[2; 17]), None);
 }
 

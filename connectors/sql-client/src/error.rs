@@ -12,6 +12,16 @@ pub struct Error {
     pub server_code: Option<Box<str>>,
 }
 
+/// A statement that would make a table wrong. The caller decides whether it runs.
+#[derive(Debug, Clone)]
+pub struct TableLoss {
+    /// A plural that a number can follow.
+    pub kind: &'static str,
+    /// Distinguishes it from the table's other losses of this kind.
+    pub occurrence: String,
+    pub message: String,
+}
+
 /// The kinds of [`Error`].
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum JdbcErrorKind {
@@ -37,6 +47,8 @@ pub enum JdbcErrorKind {
     SameKey,
     /// A newer attempt of the job writes to the table.
     Superseded,
+    /// No user has accepted a [`TableLoss`].
+    Loss,
     /// Any other permanent error, such as a wrong password.
     Refused,
 }
@@ -51,7 +63,7 @@ impl JdbcErrorKind {
     /// Whether the same call keeps failing until the data, the database or the script changes.
     #[must_use]
     pub fn is_permanent(self) -> bool {
-        !self.is_retriable() && !matches!(self, Self::Unreachable | Self::Superseded)
+        !self.is_retriable() && !matches!(self, Self::Unreachable | Self::Superseded | Self::Loss)
     }
 
     /// Whether other rows than the one that failed may be accepted.
@@ -79,6 +91,12 @@ impl Error {
             null_column: None,
             server_code: None,
         }
+    }
+
+    /// The caller's refusal of a [`TableLoss`].
+    #[must_use]
+    pub fn loss(text: &str) -> Self {
+        Self::new(JdbcErrorKind::Loss, text)
     }
 
     pub(crate) fn about(self, what: &str) -> Self {

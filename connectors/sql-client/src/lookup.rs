@@ -8,7 +8,7 @@ use crate::connection::{SqlConnection, with_timeout};
 use crate::sql::Sql;
 use crate::stored::{StoredColumn, ValueFit};
 use crate::table::Parameter;
-use crate::{Error, JdbcErrorKind, TableDefinition, TextRows};
+use crate::{Error, JdbcErrorKind, TableDefinition, TableLocation, TextRows};
 use futures::TryStreamExt;
 use std::collections::HashMap;
 use std::time::Duration;
@@ -26,6 +26,8 @@ const LABEL: &str = "lookup";
 pub type NormalizeKey<'a> = &'a dyn Fn(usize, &[u8]) -> Option<Vec<u8>>;
 
 struct LookupSession {
+    /// Its name has the schema in which the table was found.
+    table: TableDefinition,
     connection: SqlConnection,
     stored: Vec<StoredColumn>,
 }
@@ -38,6 +40,7 @@ pub struct LookupClient<'a> {
     columns: &'a [usize],
     normalize_key: NormalizeKey<'a>,
     retries_max: u32,
+    first_location: Option<TableLocation>,
     /// `None` after a lost connection.
     session: Option<LookupSession>,
 }
@@ -60,6 +63,7 @@ impl<'a> LookupClient<'a> {
             columns,
             normalize_key,
             retries_max,
+            first_location: None,
             session: None,
         };
         let connection = SqlConnection::open(table, LABEL).await?;
@@ -75,12 +79,20 @@ impl<'a> LookupClient<'a> {
         self.table.database.socket_timeout.unwrap_or(STATEMENT_DEADLINE)
     }
 
-    async fn inspect(&self, mut connection: SqlConnection) -> Result<LookupSession, Error> {
+    async fn inspect(&mut self, mut connection: SqlConnection) -> Result<LookupSession, Error> {
+        let first = self.first_location.as_ref();
+        let location = self.table.locate(&connection, first).await?;
+        let table = self.table.at(location.as_ref());
+        self.first_location = location.or(self.first_location.take());
         let stored = match &mut connection {
-            SqlConnection::Postgres(postgres) => postgres.key_types(self.table, self.key).await?,
-            SqlConnection::MySql(mysql) => mysql.columns(self.table).await?,
+            SqlConnection::Postgres(postgres) => postgres.key_types(&table, self.key).await?,
+            SqlConnection::MySql(mysql) => mysql.columns(&table).await?,
         };
-        Ok(LookupSession { connection, stored })
+        Ok(LookupSession {
+            table,
+            connection,
+            stored,
+        })
     }
 
     /// The rows of each of `keys`, in their order. The keys differ from each other and have no NULL.
@@ -172,11 +184,7 @@ impl<'a> LookupClient<'a> {
     fn is_possible(&self, stored: &[StoredColumn], keys: &TextRows, key: usize) -> bool {
         let dialect = self.table.database.dialect;
         self.key.iter().zip(keys.row(key)).all(|(column, value)| {
-            let declared = self.table.columns[*column].kind;
-            stored[*column]
-                .data_type
-                .fit(value.unwrap_or_default(), declared, dialect)
-                != ValueFit::Impossible
+            stored[*column].data_type.fit(value.unwrap_or_default(), dialect) != ValueFit::Impossible
         })
     }
 
@@ -224,7 +232,7 @@ impl<'a> LookupClient<'a> {
         limit: &str,
         mut each: impl FnMut(Vec<Option<Vec<u8>>>) -> Result<(), Error>,
     ) -> Result<(), Error> {
-        let table = self.table;
+        let table = &session.table;
         // MySQL prepares a statement for each number of keys, so keys are repeated up to one of few numbers.
         let count = group.len().next_power_of_two();
         let values = |key: &usize| {

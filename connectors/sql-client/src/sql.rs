@@ -1,6 +1,7 @@
 //! The statements that change a table and look rows up in it. Pure.
 
 use crate::stored::{StoredColumn, StoredType};
+use crate::write::target::SelfReference;
 use crate::{DeclaredType, SqlDialect, TableDefinition};
 use std::fmt::Write;
 
@@ -254,6 +255,20 @@ impl Sql<'_> {
     pub(crate) fn exists(self, keys: usize) -> String {
         let name = self.table.sql_name();
         format!("SELECT 1 FROM {name} WHERE {} LIMIT 1", self.has_key(keys))
+    }
+
+    /// Gives a row if another row refers to that of one key.
+    pub(crate) fn child_exists(self, reference: &SelfReference) -> String {
+        let SelfReference {
+            referring,
+            referenced,
+        } = reference;
+        let name = self.table.sql_name();
+        format!(
+            "SELECT CONCAT(1) FROM {name} WHERE ({referring}) IN (SELECT {referenced} FROM {name} WHERE {}) \
+             AND ({referring}) <> ({referenced}) LIMIT 1",
+            self.has_key(1)
+        )
     }
 
     /// MySQL only: takes a whole row, then its key.

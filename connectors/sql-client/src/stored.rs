@@ -44,10 +44,8 @@ pub(crate) struct StoredColumn {
 /// What a column makes of a value.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum ValueFit {
-    /// It is stored as it is, as far as is known.
+    /// The column holds its value, as far as is known.
     Exact,
-    /// It is respelled or loses blanks, so that different texts of one value become one.
-    Altered,
     /// It loses digits, so that different values can become one.
     Rounded,
     /// No row can hold it.
@@ -132,22 +130,43 @@ impl StoredType {
         }
     }
 
-    /// What becomes of the text of a value of the declared kind.
-    pub(crate) fn fit(self, value: &[u8], declared: DeclaredType, dialect: SqlDialect) -> ValueFit {
+    /// A text that is equal for two strings only if the column stores them as one value. `None` if no other string is known to
+    /// become the same value.
+    pub(crate) fn normalize(self, value: &[u8]) -> Option<String> {
+        let text = str::from_utf8(value).ok()?;
+        match self {
+            Self::Uuid => Some(text.replace(['{', '-', '}'], "").to_ascii_lowercase()),
+            Self::Integer { .. } | Self::Decimal { .. } => Some(plain_number(text.trim())),
+            Self::Float | Self::Double => text.trim().parse::<f64>().ok().map(|number| number.to_string()),
+            Self::Text { is_padded: true, .. } => Some(text.trim_end_matches(' ').to_owned()),
+            // Blanks beyond the length are dropped without an error.
+            Self::Text { chars_max, .. } => {
+                let chars_max = chars_max.filter(|max| text.chars().count() >= *max)?;
+                let (kept, excess) = text.split_at(text.chars().take(chars_max).map(char::len_utf8).sum());
+                Some(format!("{kept}{}", excess.trim_end_matches(' ')))
+            }
+            Self::Time(_) | Self::Timestamp(_) => {
+                Some(without_fraction_zeros(text.trim()).replacen('T', " ", 1))
+            }
+            Self::Date | Self::Other => None,
+        }
+    }
+
+    /// What becomes of the text of a value.
+    pub(crate) fn fit(self, value: &[u8], dialect: SqlDialect) -> ValueFit {
         if dialect == SqlDialect::Postgres && value.contains(&0) {
             return ValueFit::Impossible;
         }
         let Ok(text) = str::from_utf8(value) else {
             return ValueFit::Exact;
         };
-        let altered_if = |is_altered| {
-            if is_altered {
-                ValueFit::Altered
+        let rounded_if = |is_rounded| {
+            if is_rounded {
+                ValueFit::Rounded
             } else {
                 ValueFit::Exact
             }
         };
-        let rounded_if = |is_rounded: bool, otherwise| if is_rounded { ValueFit::Rounded } else { otherwise };
         // A float may be written with an exponent.
         let decimals = || match text.parse::<f64>() {
             Ok(number) if text.contains(char::is_alphabetic) => fraction_digits(&number.to_string()),
@@ -156,9 +175,9 @@ impl StoredType {
         match self {
             Self::Integer { min, max } => match text.parse::<i128>() {
                 Ok(number) if !(min..=max).contains(&number) => ValueFit::Impossible,
-                Ok(number) => altered_if(declared == DeclaredType::Text && number.to_string() != text),
+                Ok(_) => ValueFit::Exact,
                 Err(_) if !is_number(text) => ValueFit::Impossible,
-                Err(_) => rounded_if(decimals() > 0, altered_if(declared == DeclaredType::Text)),
+                Err(_) => rounded_if(decimals() > 0),
             },
             Self::Decimal { precision, scale } => {
                 let whole = text.split('.').next().unwrap_or_default();
@@ -166,31 +185,24 @@ impl StoredType {
                 let is_plain = !text.contains(char::is_alphabetic);
                 match !is_number(text) || (is_plain && whole_digits > precision.saturating_sub(scale)) {
                     true => ValueFit::Impossible,
-                    false => rounded_if(decimals() > scale, altered_if(!is_plain)),
+                    false => rounded_if(decimals() > scale),
                 }
             }
             Self::Float => {
                 let stored = text
                     .parse::<f32>()
                     .map(|number| number.to_string().parse::<f64>());
-                rounded_if(stored != Ok(text.parse()) && text != "NaN", ValueFit::Exact)
-            }
-            Self::Text { chars_max, is_padded } => {
-                let chars = text.chars().count();
-                let loses_blanks = is_padded && text.ends_with(' ') && Some(chars) != chars_max;
-                altered_if(loses_blanks || chars_max.is_some_and(|max| chars > max))
+                rounded_if(stored != Ok(text.parse()) && text != "NaN")
             }
             Self::Date => {
                 let time = text.split_once([' ', 'T']).unwrap_or_default().1;
                 let without_offset = time.split(['+', '-']).next().unwrap_or_default();
                 let has_time = time.contains(':') && without_offset.contains(|c| matches!(c, '1'..='9'));
-                rounded_if(has_time, ValueFit::Exact)
+                rounded_if(has_time)
             }
-            Self::Time(digits) | Self::Timestamp(digits) => {
-                rounded_if(fraction_digits(text) > digits, ValueFit::Exact)
-            }
+            Self::Time(digits) | Self::Timestamp(digits) => rounded_if(fraction_digits(text) > digits),
             Self::Uuid => uuid_fit(value),
-            Self::Double | Self::Other => ValueFit::Exact,
+            Self::Text { .. } | Self::Double | Self::Other => ValueFit::Exact,
         }
     }
 }
@@ -209,6 +221,23 @@ fn is_number(text: &str) -> bool {
     text.trim().parse::<f64>().is_ok()
 }
 
+fn without_fraction_zeros(text: &str) -> &str {
+    match text.split_once('.') {
+        Some((_, fraction)) if fraction.bytes().all(|byte| byte.is_ascii_digit()) => {
+            text.trim_end_matches('0').trim_end_matches('.')
+        }
+        _ => text,
+    }
+}
+
+/// Without a plus sign, and without zeros at either end that do not change the value.
+fn plain_number(text: &str) -> String {
+    let digits = without_fraction_zeros(text).trim_start_matches(['+', '-']);
+    let digits = digits.trim_start_matches('0');
+    let is_negative = text.starts_with('-') && !digits.is_empty();
+    format!("{}{digits}", if is_negative { "-" } else { "" })
+}
+
 /// Without trailing zeros.
 fn fraction_digits(text: &str) -> usize {
     let fraction = text.split_once('.').unwrap_or_default().1;
@@ -217,23 +246,16 @@ fn fraction_digits(text: &str) -> usize {
 }
 
 fn uuid_fit(text: &[u8]) -> ValueFit {
-    let is_canonical = |(index, byte): (usize, &u8)| match index {
-        8 | 13 | 18 | 23 => *byte == b'-',
-        _ => matches!(byte, b'0'..=b'9' | b'a'..=b'f'),
-    };
-    if text.len() == 36 && text.iter().enumerate().all(is_canonical) {
-        return ValueFit::Exact;
-    }
     let mut digits = text.iter().filter(|byte| !b"{-}".contains(byte));
     match digits.clone().count() == 32 && digits.all(u8::is_ascii_hexdigit) {
-        true => ValueFit::Altered,
+        true => ValueFit::Exact,
         false => ValueFit::Impossible,
     }
 }
 
 #[cfg(test)]
 mod tests {
-    use super::ValueFit::{Altered, Exact, Impossible, Rounded};
+    use super::ValueFit::{Exact, Impossible, Rounded};
     use super::*;
     use SqlDialect::{MySql, Postgres};
 
@@ -248,40 +270,66 @@ mod tests {
     };
 
     #[test]
-    fn values_are_stored_altered_or_impossible() {
+    fn values_are_stored_rounded_or_impossible() {
         #[rustfmt::skip]
         let cases = [
-            (Postgres, "integer", BIGINT, "-2147483648", Exact),
-            (Postgres, "integer", BIGINT, "2147483648", Impossible),
-            (MySql, "int(10) unsigned", BIGINT, "4294967295", Exact),
-            (MySql, "int unsigned", BIGINT, "-1", Impossible),
-            (MySql, "int(11)", DeclaredType::Text, "07", Altered),
-            (MySql, "int(11)", DeclaredType::Text, "7abc", Impossible),
-            (MySql, "int(11)", MONEY, "7.000", Exact),
-            (Postgres, "numeric(4,2)", MONEY, "-12.340", Exact),
-            (Postgres, "numeric(4,2)", MONEY, "12.345", Rounded),
-            (Postgres, "numeric(4,2)", DeclaredType::Double, "1.5E-7", Rounded),
-            (MySql, "date", MILLIS, "2024-01-01 00:00:00.5", Rounded),
-            (Postgres, "numeric(4,2)", MONEY, "123.000", Impossible),
-            (Postgres, "numeric", MONEY, "123.456", Exact),
-            (Postgres, "real", DeclaredType::Double, "1.1", Exact),
-            (Postgres, "real", DeclaredType::Double, "1.100000001", Rounded),
-            (Postgres, "text", DeclaredType::Text, "a\0", Impossible),
-            (MySql, "text", DeclaredType::Text, "a\0", Exact),
-            (Postgres, "character varying(3)", DeclaredType::Text, "ä ", Exact),
-            (Postgres, "character(3)", DeclaredType::Text, "ä ", Altered),
-            (Postgres, "character varying(1)[]", DeclaredType::Array, "{a}", Exact),
-            (Postgres, "timestamp without time zone", MILLIS, "2024-01-01 00:00:00.5", Exact),
-            (Postgres, "timestamp(0) with time zone", MILLIS, "2024-01-01 00:00:00.5", Rounded),
-            (MySql, "datetime", MILLIS, "2024-01-01 00:00:00.5", Rounded),
-            (MySql, "date", MILLIS, "2024-01-01 00:00:00", Exact),
-            (Postgres, "uuid", DeclaredType::Text, "123e4567-e89b-12d3-a456-426614174000", Exact),
-            (Postgres, "uuid", DeclaredType::Text, "123E4567E89B12D3A456426614174000", Altered),
-            (Postgres, "uuid", DeclaredType::Text, "", Impossible),
+            (Postgres, "integer", "-2147483648", Exact),
+            (Postgres, "integer", "2147483648", Impossible),
+            (MySql, "int(10) unsigned", "4294967295", Exact),
+            (MySql, "int unsigned", "-1", Impossible),
+            (MySql, "int(11)", "07", Exact),
+            (MySql, "int(11)", "7abc", Impossible),
+            (MySql, "int(11)", "7.000", Exact),
+            (Postgres, "numeric(4,2)", "-12.340", Exact),
+            (Postgres, "numeric(4,2)", "12.345", Rounded),
+            (Postgres, "numeric(4,2)", "1.5E-7", Rounded),
+            (MySql, "date", "2024-01-01 00:00:00.5", Rounded),
+            (Postgres, "numeric(4,2)", "123.000", Impossible),
+            (Postgres, "numeric", "123.456", Exact),
+            (Postgres, "real", "1.1", Exact),
+            (Postgres, "real", "1.100000001", Rounded),
+            (Postgres, "text", "a\0", Impossible),
+            (MySql, "text", "a\0", Exact),
+            (Postgres, "character varying(3)", "ä ", Exact),
+            (Postgres, "character(3)", "ä ", Exact),
+            (Postgres, "character varying(1)[]", "{a}", Exact),
+            (Postgres, "timestamp without time zone", "2024-01-01 00:00:00.5", Exact),
+            (Postgres, "timestamp(0) with time zone", "2024-01-01 00:00:00.5", Rounded),
+            (MySql, "datetime", "2024-01-01 00:00:00.5", Rounded),
+            (MySql, "date", "2024-01-01 00:00:00", Exact),
+            (Postgres, "uuid", "123e4567-e89b-12d3-a456-426614174000", Exact),
+            (Postgres, "uuid", "123E4567E89B12D3A456426614174000", Exact),
+            (Postgres, "uuid", "", Impossible),
         ];
-        for (dialect, name, kind, value, expected) in cases {
-            let fit = StoredType::parse(name, dialect).fit(value.as_bytes(), kind, dialect);
+        for (dialect, name, value, expected) in cases {
+            let fit = StoredType::parse(name, dialect).fit(value.as_bytes(), dialect);
             assert_eq!(fit, expected, "{value:?} in {name}");
+        }
+    }
+
+    #[test]
+    fn only_spellings_of_one_value_are_normalised_alike() {
+        for (name, text, same, other) in [
+            ("uuid", "{123E4567-E89B}", "123e4567e89b", "123e4567e89c"),
+            ("integer", "+070", "70", "7"),
+            ("integer", "-0", "0", "-1"),
+            ("numeric(6,2)", "-10.50", "-10.5", "10.5"),
+            ("numeric(6,2)", "10.00", "10", "1"),
+            ("double precision", "1e3", "1000.0", "100"),
+            ("character(4)", "ä ", "ä", " ä"),
+            ("character varying(2)", "äb  ", "äb", "äbc"),
+            ("character varying(2)", "a  ", "a ", "a"),
+            (
+                "timestamp",
+                "2024-01-01T00:00:10.0",
+                "2024-01-01 00:00:10",
+                "2024-01-01 00:00:01",
+            ),
+        ] {
+            let normalize = |text: &str| StoredType::parse(name, Postgres).normalize(text.as_bytes());
+            assert!(normalize(text).is_some(), "{text:?} in {name}");
+            assert_eq!(normalize(text), normalize(same), "{text:?} in {name}");
+            assert_ne!(normalize(text), normalize(other), "{text:?} in {name}");
         }
     }
 

@@ -97,9 +97,14 @@ impl TableDefinition {
         (0..self.columns.len()).collect()
     }
 
-    /// What follows `FROM`. Flink passes the name on to PostgreSQL as it is, so its users put a query there.
+    /// Flink passes the name on to PostgreSQL as it is, so its users put a query there.
+    pub(crate) fn is_query(&self) -> bool {
+        self.database.dialect == SqlDialect::Postgres && self.name.starts_with('(')
+    }
+
+    /// What follows `FROM`.
     pub(crate) fn relation(&self) -> String {
-        match self.database.dialect == SqlDialect::Postgres && self.name.starts_with('(') {
+        match self.is_query() {
             true => self.name.clone(),
             false => self.sql_name(),
         }

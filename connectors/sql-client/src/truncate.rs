@@ -3,8 +3,25 @@
 
 use crate::connection::SqlConnection;
 use crate::stored::StoredType;
-use crate::{DeclaredType, Error, JdbcErrorKind, TableDefinition, WriterFence};
+use crate::{DeclaredType, Error, JdbcErrorKind, TableDefinition, TableLoss, WriterFence};
 use futures::TryStreamExt;
+
+const KEYS_NOT_COMPARED: &str =
+    "tables that were emptied although their keys could not be compared with the job's";
+const AMBIGUOUS_NAME: &str = "tables that were emptied although another schema had the job's rows";
+
+/// What is known of a table's other writers.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum TableSharing {
+    /// The script says that it has none.
+    Exclusive,
+    /// The script says that it has some.
+    Shared,
+    /// Only the keys can show that the rows are the job's.
+    Unknown,
+    /// As [`Self::Unknown`], and another writer's keys may differ only in a column that is not compared.
+    UnknownByKeys,
+}
 
 /// The rows that a job has written to a table.
 pub struct ExpectedRows {
@@ -18,27 +35,30 @@ pub struct ExpectedRows {
 }
 
 impl TableDefinition {
-    /// Deletes all rows of the table, if they are the `expected` ones. `sharing` is the reason to refuse even those, if the
-    /// table counts as shared with another writer. Returns whether only the number of the deleted rows has agreed.
+    /// Deletes all rows of the table, if they are the `expected` ones. `accept` decides where that cannot be shown.
     ///
     /// # Errors
     /// If the table may have rows of another writer, if a newer attempt is connected, or if the server is away or refuses.
     pub async fn truncate(
         &self,
         expected: &ExpectedRows,
-        sharing: Option<&str>,
+        sharing: TableSharing,
         fence: WriterFence,
-    ) -> Result<bool, Error> {
+        accept: impl Fn(TableLoss) -> Result<(), Error>,
+    ) -> Result<(), Error> {
         // An early return closes the connection, which rolls the transaction back.
         let mut connection = SqlConnection::open(self, &fence.label()).await?;
         let is_fenced = fence.take(&mut connection).await?.is_none();
         let is_comparable = self.keeps_spelling(&mut connection, &expected.columns).await?;
+        if let Some(loss) = self.ambiguity(&mut connection, expected, is_comparable).await? {
+            accept(loss)?;
+        }
         let count = self
             .begin_with_count(&mut connection, is_fenced.then_some(fence))
             .await?;
         // An earlier attempt, a cascade or the user has emptied it.
         if count == 0 {
-            return Ok(false);
+            return Ok(());
         }
         let refused = |reason: &str| Err(Error::new(JdbcErrorKind::Refused, reason));
         if count != expected.count {
@@ -47,15 +67,65 @@ impl TableDefinition {
                 expected.count
             ));
         }
-        if let Some(reason) = sharing {
-            return refused(reason);
+        if sharing == TableSharing::Shared {
+            return refused(
+                "it has 'sink.truncate.enabled' = 'false', so it is not emptied; if only this job writes to it, remove that \
+                 option with `holdfast update`",
+            );
         }
         let has_keys = self.has_keys(&mut connection, expected).await?;
         if is_comparable && !has_keys {
             return refused("it has other keys than the job has written, so it is not emptied");
         }
-        self.delete_all(&mut connection, count).await.map_err(explained)?;
-        Ok(!has_keys)
+        let is_own = sharing == TableSharing::Exclusive || (sharing == TableSharing::Unknown && has_keys);
+        if !is_own {
+            // An acceptance holds for the rows that the table has now.
+            let checksum = self.checksum(&mut connection, &self.key, expected).await?;
+            accept(TableLoss {
+                kind: KEYS_NOT_COMPARED,
+                occurrence: format!("{count} {checksum}"),
+                message: format!(
+                    "it has {count} rows, as many as the job has written, but their keys cannot be compared; if the job goes on, \
+                     it deletes them all, also those of another writer; set 'sink.truncate.enabled' to 'true' if only this job \
+                     writes to the table, and else to 'false'"
+                ),
+            })?;
+        }
+        self.delete_all(&mut connection, count).await.map_err(explained)
+    }
+
+    /// A sink stays in its first schema when the search path changes, and a truncation has no record of that schema. The loss
+    /// names another table of this name that has the expected rows.
+    async fn ambiguity(
+        &self,
+        connection: &mut SqlConnection,
+        expected: &ExpectedRows,
+        is_comparable: bool,
+    ) -> Result<Option<TableLoss>, Error> {
+        let namesakes = self.namesakes(connection).await?;
+        for location in namesakes.iter().filter(|_| expected.count > 0) {
+            let other = self.at(Some(location));
+            let has_rows = async {
+                let has_count = other.count(connection).await? == expected.count;
+                Ok::<_, Error>(has_count && (!is_comparable || other.has_keys(connection, expected).await?))
+            };
+            match has_rows.await {
+                Ok(true) => {}
+                Err(error) if !error.kind.is_permanent() => return Err(error),
+                // The job has not written a table that lacks its columns.
+                Ok(false) | Err(_) => continue,
+            }
+            return Ok(Some(TableLoss {
+                kind: AMBIGUOUS_NAME,
+                occurrence: format!("{} {} {}", location.schema, expected.count, expected.checksum),
+                message: format!(
+                    "{} has the keys that the job has written, and the search path leads to another schema; put the schema into \
+                     'table-name'; if the job goes on, that table keeps its rows",
+                    other.name
+                ),
+            }));
+        }
+        Ok(None)
     }
 
     /// Whether there are `columns`, and the database returns their values as they were written, up to what the hash ignores.
@@ -79,29 +149,41 @@ impl TableDefinition {
         connection: &mut SqlConnection,
         fence: Option<WriterFence>,
     ) -> Result<u64, Error> {
-        let sql = format!("SELECT COUNT(*) FROM {}", self.sql_name());
-        let count = match connection {
+        match connection {
             SqlConnection::Postgres(postgres) => {
                 postgres.begin_snapshot().await?;
                 if let Some(fence) = fence {
                     fence.begin(postgres, "").await?;
                 }
-                postgres.number(&sql).await?
             }
-            SqlConnection::MySql(mysql) => {
-                mysql.number("START TRANSACTION").await?;
-                mysql.number(&sql).await?
-            }
+            SqlConnection::MySql(mysql) => _ = mysql.number("START TRANSACTION").await?,
+        }
+        self.count(connection).await
+    }
+
+    async fn count(&self, connection: &mut SqlConnection) -> Result<u64, Error> {
+        let sql = format!("SELECT COUNT(*) FROM {}", self.sql_name());
+        let count = match connection {
+            SqlConnection::Postgres(postgres) => postgres.number(&sql).await?,
+            SqlConnection::MySql(mysql) => mysql.number(&sql).await?,
         };
         count.ok_or_else(|| Error::new(JdbcErrorKind::Refused, "the server has not counted its rows"))
     }
 
     async fn has_keys(&self, connection: &mut SqlConnection, expected: &ExpectedRows) -> Result<bool, Error> {
-        if expected.columns.is_empty() {
-            return Ok(false);
-        }
+        let columns = &expected.columns;
+        Ok(!columns.is_empty() && self.checksum(connection, columns, expected).await? == expected.checksum)
+    }
+
+    /// The sum that `expected` would have of the table's values in `columns`.
+    async fn checksum(
+        &self,
+        connection: &mut SqlConnection,
+        columns: &[usize],
+        expected: &ExpectedRows,
+    ) -> Result<u64, Error> {
         let text = |index: &usize| format!("CONCAT({})", self.column(*index));
-        let texts: Vec<String> = expected.columns.iter().map(text).collect();
+        let texts: Vec<String> = columns.iter().map(text).collect();
         let sql = format!("SELECT {} FROM {}", texts.join(", "), self.sql_name());
         let mut checksum = 0_u64;
         let mut add = |row: Vec<Option<Vec<u8>>>| {
@@ -118,7 +200,7 @@ impl TableDefinition {
                 }
             }
         }
-        Ok(checksum == expected.checksum)
+        Ok(checksum)
     }
 
     async fn delete_all(&self, connection: &mut SqlConnection, count: u64) -> Result<(), Error> {

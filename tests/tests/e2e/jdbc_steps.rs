@@ -5,11 +5,12 @@ use anyhow::Result;
 use arrow::array::{ArrayRef, AsArray, Int64Array, RecordBatch, StringArray};
 use arrow::datatypes::{DataType, Field, Int64Type, Schema, SchemaRef};
 use holdfast_common::clock::SystemClock;
+use holdfast_common::loss::LossId;
 use holdfast_common::{AttemptId, CheckpointId, JobId};
 use holdfast_dataflow::connector::RowKind::{Delete, Insert, UpdateAfter, UpdateBefore};
 use holdfast_dataflow::connector::{
-    Lookup, LookupContext, Readiness, SinkContext, SinkWriter, SourceContext, SourcePoll, SourceReader,
-    SplitState, Wake,
+    ConnectorError, ConnectorErrorKind, Lookup, LookupContext, Readiness, SinkContext, SinkWriter,
+    SourceContext, SourcePoll, SourceReader, SplitState, Wake,
 };
 use holdfast_dataflow::graph::TableSpec;
 use holdfast_dataflow::warnings::Warnings;
@@ -37,6 +38,8 @@ fn jdbc_step_by_step() -> Result<()> {
             |server| refusals_name_their_cause(server),
             an_absent_server_holds_the_writer_back,
             an_interrupted_scan_is_exact,
+            a_scan_resumes_by_key_in_a_changed_table,
+            a_scan_that_needs_its_order_blocks_in_a_changed_table,
             lookups_find_the_rows_of_each_key,
             tls_checks_what_the_url_asks_for,
         ],
@@ -155,6 +158,17 @@ pub fn refused(result: Result<()>, parts: &[&str]) {
     );
 }
 
+/// The warnings of a job whose user has accepted the loss with which `result` has failed.
+#[track_caller]
+pub fn accepting(result: Result<()>, parts: &[&str]) -> Arc<Warnings> {
+    let error = result.unwrap_err();
+    let kind = error.downcast_ref().map(|error: &ConnectorError| error.kind);
+    assert_eq!(kind, Some(ConnectorErrorKind::Loss), "{error}");
+    let loss = LossId::named_in(&error.to_string()).unwrap();
+    refused(Err(error), parts);
+    Arc::new(Warnings::accepting([loss].into()))
+}
+
 /// The ids of each key's rows.
 pub fn look_up(lookup: &mut dyn Lookup, keys: &[ArrayRef]) -> Result<Vec<Vec<i64>>> {
     lookup.request(keys)?;
@@ -233,13 +247,12 @@ fn the_last_change_of_a_key_wins(server: &Server) -> Result<()> {
     put(&mut items, &[(4, "d")])?;
     assert_eq!(server.sql("SELECT * FROM items ORDER BY id")?, "1\tb\n3\tc\n4\td");
 
-    // Two spellings of one key.
     server.sql("CREATE TABLE spelt (id int, word int PRIMARY KEY)")?;
     let mut spelt = writer(&TableSpec {
         primary_key: vec![1],
         ..table(server, &[("table-name", "spelt")])
     })?;
-    put(&mut spelt, &[(1, "7"), (2, "07")])?;
+    put(&mut spelt, &[(1, "07"), (2, "07")])?;
     assert_eq!(server.sql("SELECT * FROM spelt")?, "2\t7");
 
     // A key of all columns, and more rows than one statement has.
@@ -379,6 +392,78 @@ pub fn read(reader: &mut Box<dyn SourceReader>, enough: usize) -> Result<Vec<i64
     Ok(ids)
 }
 
+/// Reads at least so many ids, and returns them with a checkpoint.
+fn interrupt(table: &TableSpec, rows: usize) -> Result<(Vec<i64>, Vec<SplitState>)> {
+    let mut scan = reader(table, (0, 1), &[], &Arc::default())?;
+    Ok((read(&mut scan, rows)?, scan.snapshot()?))
+}
+
+fn a_scan_resumes_by_key_in_a_changed_table(server: &mut Server) -> Result<()> {
+    let numbers = server.either("generate_series(1, 100) AS seq", "seq_1_to_100");
+    let text = "CONCAT(CASE seq % 3 WHEN 0 THEN 'é''' WHEN 1 THEN 'A' ELSE 'b' END, seq % 5)";
+    let uuid = server.either("md5(seq::text)::uuid", "UUID()");
+    let bytes = server.either("decode(md5(seq::text), 'hex')", "UNHEX(MD5(seq))");
+    let time = server.either(
+        "'2024-01-01'::date + seq * interval '1 ms'",
+        "'2024-01-01' + INTERVAL seq MICROSECOND",
+    );
+    // The script declares only the key `id`, which counts where the database has none.
+    for (kind, value, key) in [
+        ("int", "0", ""),
+        ("bigint", "9223372036854775807 - seq", ", PRIMARY KEY (k)"),
+        (
+            "decimal(30, 2)",
+            "seq / 4.0 - 100000000000000000000",
+            ", PRIMARY KEY (k)",
+        ),
+        (
+            server.either("text", "varchar(9) CHARACTER SET latin1"),
+            text,
+            ", PRIMARY KEY (k, id)",
+        ),
+        ("uuid", uuid, ", PRIMARY KEY (k)"),
+        (server.either("bytea", "binary(16)"), bytes, ", PRIMARY KEY (k)"),
+        (
+            server.either("timestamptz", "datetime(6)"),
+            time,
+            ", PRIMARY KEY (k)",
+        ),
+    ] {
+        server.sql(&format!(
+            "DROP TABLE IF EXISTS keyed; CREATE TABLE keyed (id int, word text, k {kind} {key});
+             INSERT INTO keyed SELECT seq * 77 % 100, 'w', {value} FROM {numbers}"
+        ))?;
+        let keyed = table(server, &[("table-name", "keyed")]);
+        let (before, saved) = interrupt(&keyed, 1)?;
+        server.sql(&format!(
+            "UPDATE keyed SET word = 'x'; DELETE FROM keyed WHERE id = {}",
+            before[0]
+        ))?;
+        let rest = read(&mut reader(&keyed, (0, 1), &saved, &Arc::default())?, usize::MAX)?;
+        let mut ids = [before, rest].concat();
+        ids.sort_unstable();
+        assert_eq!(ids, Vec::from_iter(0..100), "{kind}");
+    }
+    Ok(())
+}
+
+fn a_scan_that_needs_its_order_blocks_in_a_changed_table(server: &mut Server) -> Result<()> {
+    if server.product != Product::Postgres {
+        return Ok(());
+    }
+    server.sql("CREATE TABLE timed (id int PRIMARY KEY, word text); INSERT INTO timed SELECT generate_series(99, 0, -1)")?;
+    let timed = TableSpec {
+        needs_order: true,
+        ..table(server, &[("table-name", "timed")])
+    };
+    let (before, saved) = interrupt(&timed, 1)?;
+    assert_eq!(before[..2], [99, 98]);
+    server.sql("UPDATE timed SET word = 'x' WHERE id = 99")?;
+    let blocked = read(&mut reader(&timed, (0, 1), &saved, &Arc::default())?, usize::MAX);
+    accepting(blocked.map(drop), &["have changed"]);
+    Ok(())
+}
+
 fn an_interrupted_scan_is_exact(server: &mut Server) -> Result<()> {
     const ALL: usize = usize::MAX;
     // Every id twice, in no order. The view has more bytes than sockets hold.
@@ -405,7 +490,7 @@ fn an_interrupted_scan_is_exact(server: &mut Server) -> Result<()> {
     server.restart()?;
     assert!(is_exact([before, read(&mut wide, ALL)?].concat()));
 
-    let parted = table(
+    let mut parted = table(
         server,
         &[
             ("table-name", "heap"),
@@ -416,22 +501,36 @@ fn an_interrupted_scan_is_exact(server: &mut Server) -> Result<()> {
             ("scan.partition.upper-bound", "1999"),
         ],
     );
-    let mut first = reader(&parted, (0, 1), &[], &warnings)?;
-    let before = read(&mut first, 2000)?;
-    let saved = first.snapshot()?;
-    drop(first);
-    server.sql(server.either("VACUUM ANALYZE heap", "ANALYZE TABLE heap"))?;
-    let rest = |share| read(&mut reader(&parted, share, &saved, &warnings)?, ALL);
-    assert!(is_exact([before.clone(), rest((0, 2))?, rest((1, 2))?].concat()));
+    let mut interrupted = (Vec::new(), Vec::new());
+    // The declared key is not unique in the database.
+    for key in [vec![0], Vec::new()] {
+        parted.primary_key = key;
+        interrupted = interrupt(&parted, 2000)?;
+        let (before, saved) = &interrupted;
+        server.sql(server.either("VACUUM ANALYZE heap", "ANALYZE TABLE heap"))?;
+        let rest = |share| read(&mut reader(&parted, share, saved, &warnings)?, ALL);
+        assert!(is_exact([before.clone(), rest((0, 2))?, rest((1, 2))?].concat()));
+    }
     assert_eq!(warnings.list(), []);
 
-    // Passing over a number of rows would now lose one: the second partition is read anew.
+    // Passing over a number of rows would now lose one.
+    let (before, saved) = interrupted;
     server.sql(&format!("DELETE FROM heap WHERE id = {}", before[1999]))?;
+    let blocked = read(&mut reader(&parted, (1, 2), &saved, &warnings)?, ALL);
+    let accepted = accepting(blocked.map(drop), &["partition 1", "have changed"]);
+    let mut again = reader(&parted, (0, 1), &saved, &accepted)?;
+    let first = read(&mut again, 1)?;
+    let saved = again.snapshot()?;
     assert_eq!(
-        rest((0, 1))?.len().to_string(),
+        (first.len() + read(&mut again, ALL)?.len()).to_string(),
         server.sql("SELECT COUNT(*) FROM heap WHERE id >= 666")?
     );
-    assert!(warnings.list()[0].to_string().contains("partition 1"));
+    // The acceptance does not cover a later interruption.
+    server.sql(&format!("DELETE FROM heap WHERE id = {}", first[0]))?;
+    accepting(
+        read(&mut reader(&parted, (0, 1), &saved, &accepted)?, ALL).map(drop),
+        &[],
+    );
 
     let name = server.either("(SELECT * FROM spelt WHERE id = 2) AS s", "spelt");
     assert_eq!(

@@ -1,12 +1,12 @@
 //! When the `jdbc` sink empties its table for the `TRUNCATE` of a CDC source.
 
-use crate::jdbc_steps::{context, put, refused, run, table};
+use crate::jdbc_steps::{accepting, context, put, refused, run, table};
 use anyhow::Result;
 use holdfast_common::{AttemptId, JobId};
 use holdfast_dataflow::resnapshot::{KeyChecksum, TruncateContext, WrittenRows};
 use holdfast_dataflow::write_lease::WriteLease;
 use std::sync::Arc;
-use test_kit::database::Server;
+use test_kit::database::{Product, Server};
 
 #[test]
 #[ignore = "needs PostgreSQL and MariaDB"]
@@ -16,9 +16,10 @@ fn jdbc_truncation_deletes_only_own_rows() -> Result<()> {
         &[
             a_table_with_another_writer_is_not_truncated,
             a_table_with_as_many_rows_of_other_keys_is_not_truncated,
-            a_constant_key_is_reported_as_not_compared,
+            a_constant_key_is_not_compared,
+            a_namesake_with_the_jobs_rows_blocks,
             a_replaced_attempt_truncates_no_table,
-            keys_that_the_database_respells_are_only_counted,
+            keys_that_the_database_respells_need_an_acceptance,
             a_referenced_table_is_truncated_after_the_referring_rows,
         ],
     )
@@ -70,7 +71,8 @@ fn a_table_with_another_writer_is_not_truncated(server: &mut Server) -> Result<(
         assert!(error.contains(cause), "{error}");
         assert_eq!(server.sql("SELECT COUNT(*) FROM pruned")?, "2");
     }
-    assert_eq!(truncate(server, "pruned", None, 2)?, "");
+    assert!(truncate(server, "pruned", None, 2)?.contains("keys cannot be compared"));
+    assert_eq!(truncate(server, "pruned", Some("true"), 2)?, "");
     assert_eq!(server.sql("SELECT COUNT(*) FROM pruned")?, "0");
     // The user has emptied it by hand.
     assert_eq!(truncate(server, "pruned", Some("false"), 2)?, "");
@@ -99,7 +101,7 @@ fn a_table_with_as_many_rows_of_other_keys_is_not_truncated(server: &mut Server)
     Ok(())
 }
 
-fn keys_that_the_database_respells_are_only_counted(server: &mut Server) -> Result<()> {
+fn keys_that_the_database_respells_need_an_acceptance(server: &mut Server) -> Result<()> {
     server.sql("CREATE TABLE respelled (id int, word time); INSERT INTO respelled VALUES (1, '9:30')")?;
     let sink = holdfast_connectors::registry().sink(&table(server, &[("table-name", "respelled")]))?;
     let written = WrittenRows {
@@ -109,14 +111,34 @@ fn keys_that_the_database_respells_are_only_counted(server: &mut Server) -> Resu
             sum: holdfast_jdbc::key_hash::of([Some(&b"9:30"[..])].into_iter()),
         }),
     };
-    let by = truncating();
+    let blocked = sink.truncate(&written, &truncating()).map_err(Into::into);
+    let by = TruncateContext {
+        warnings: accepting(blocked, &["keys cannot be compared"]),
+        ..truncating()
+    };
     sink.truncate(&written, &by)?;
     assert_eq!(server.sql("SELECT COUNT(*) FROM respelled")?, "0");
-    assert!(by.warnings.list()[0].what.contains("could not be compared"));
+    server.sql("INSERT INTO respelled VALUES (2, '9:30')")?;
+    accepting(sink.truncate(&written, &by).map_err(Into::into), &[]);
     Ok(())
 }
 
-fn a_constant_key_is_reported_as_not_compared(server: &mut Server) -> Result<()> {
+/// The sink has stayed in the schema `former` when the search path changed.
+fn a_namesake_with_the_jobs_rows_blocks(server: &mut Server) -> Result<()> {
+    if server.product != Product::Postgres {
+        return Ok(());
+    }
+    server.sql(
+        "CREATE TABLE twice (id int, word text); CREATE SCHEMA former; CREATE TABLE former.twice (LIKE twice);
+         INSERT INTO former.twice VALUES (1, 'a')",
+    )?;
+    let error = truncate(server, "twice", Some("true"), 1)?;
+    assert!(error.contains("former.twice has the keys"), "{error}");
+    assert_eq!(truncate(server, "twice", None, 2)?, "");
+    Ok(())
+}
+
+fn a_constant_key_is_not_compared(server: &mut Server) -> Result<()> {
     server.sql("CREATE TABLE shards (id int, word varchar(5)); INSERT INTO shards VALUES (1, 'other')")?;
     let by = TruncateContext {
         has_constant_key: true,
@@ -127,9 +149,9 @@ fn a_constant_key_is_reported_as_not_compared(server: &mut Server) -> Result<()>
     let error = truncate_as(&by, server, "shards", Some("false"), 1)?;
     assert!(error.contains("so it is not emptied"), "{error}");
     assert_eq!(server.sql("SELECT COUNT(*) FROM shards")?, "1");
-    assert_eq!(truncate_as(&by, server, "shards", None, 1)?, "");
+    assert!(truncate_as(&by, server, "shards", None, 1)?.contains("keys cannot be compared"));
+    assert_eq!(truncate_as(&by, server, "shards", Some("true"), 1)?, "");
     assert_eq!(server.sql("SELECT COUNT(*) FROM shards")?, "0");
-    assert_eq!(by.warnings.list().len(), 1);
     Ok(())
 }
 

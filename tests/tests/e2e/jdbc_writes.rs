@@ -1,6 +1,6 @@
 //! What the `jdbc` sink makes of tables with constraints, triggers and collations, and of rows that they refuse.
 
-use crate::jdbc_steps::{context, put, refused, rows, run, table};
+use crate::jdbc_steps::{accepting, context, put, refused, rows, run, table};
 use anyhow::Result;
 use holdfast_common::{CheckpointId, JobId};
 use holdfast_dataflow::connector::RowKind::{self, Delete, Insert, UpdateAfter};
@@ -9,6 +9,7 @@ use holdfast_dataflow::connector::{
 };
 use holdfast_dataflow::graph::TableSpec;
 use holdfast_dataflow::rejection::{RecordOrigin, RejectionPolicy, Rejections};
+use holdfast_dataflow::warnings::Warnings;
 use rand::rngs::StdRng;
 use rand::{RngExt, SeedableRng};
 use std::collections::BTreeMap;
@@ -39,7 +40,9 @@ fn jdbc_writes_lose_no_change() -> Result<()> {
             keys_that_collate_equal_overwrite_nothing,
             keys_that_would_be_rounded_are_rejected,
             tables_of_mariadb_without_index_or_transactions,
-            a_changed_default_search_path_is_reported,
+            two_spellings_of_a_key_share_no_row,
+            a_delete_does_not_overtake_another_subtask,
+            a_sink_stays_in_its_first_schema,
         ],
     )
 }
@@ -131,7 +134,7 @@ fn contents(server: &Server, name: &str) -> Result<String> {
     Ok(rows.replace('\t', "=").replace('\n', " "))
 }
 
-fn a_changed_default_search_path_is_reported(server: &mut Server) -> Result<()> {
+fn a_sink_stays_in_its_first_schema(server: &mut Server) -> Result<()> {
     if server.product != Product::Postgres {
         return Ok(());
     }
@@ -140,41 +143,130 @@ fn a_changed_default_search_path_is_reported(server: &mut Server) -> Result<()> 
         "CREATE SCHEMA blue; CREATE SCHEMA green; CREATE TABLE blue.moving {columns}"
     ))?;
     // Runs an attempt whose sessions have this default, and returns its state and its warnings.
-    let attempt = |search_path: &str, states: &[Vec<u8>]| -> Result<(Vec<u8>, String)> {
-        let url = format!("{}?options=-c%20search_path={search_path}", server.url());
-        let spec = table(server, &[("url", &url), ("table-name", "moving")]);
-        let context = SinkContext {
-            uid: "moving".to_owned(),
-            restored: Some(RestoredSink {
-                states: states.into(),
-                ..RestoredSink::default()
-            }),
-            ..context(JobId(1), 1)
+    let attempt =
+        |search_path: &str, states: &[Vec<u8>], warnings: Arc<Warnings>| -> Result<(Vec<u8>, String)> {
+            let url = format!("{}?options=-c%20search_path={search_path}", server.url());
+            let spec = table(server, &[("url", &url), ("table-name", "moving")]);
+            let context = SinkContext {
+                uid: "moving".to_owned(),
+                warnings,
+                restored: Some(RestoredSink {
+                    states: states.into(),
+                    ..RestoredSink::default()
+                }),
+                ..context(JobId(1), 1)
+            };
+            let writer = holdfast_connectors::registry()
+                .sink(&spec)?
+                .writer(context.clone())?;
+            let mut sink = Sink { writer, context };
+            sink.apply(&[(Insert, 1, "a")])?;
+            Ok((sink.writer.state().unwrap()(), sink.warnings()))
         };
-        let writer = holdfast_connectors::registry()
-            .sink(&spec)?
-            .writer(context.clone())?;
-        let mut sink = Sink { writer, context };
-        sink.apply(&[(Insert, 1, "a")])?;
-        Ok((sink.writer.state().unwrap()(), sink.warnings()))
-    };
-    let (state, warnings) = attempt("blue", &[])?;
+    let (state, warnings) = attempt("blue", &[], Arc::default())?;
     assert_eq!(warnings, "");
     let states = [state];
 
     server.sql("ALTER TABLE blue.moving SET SCHEMA green")?;
-    assert_eq!(attempt("green", &states)?.1, "", "the same table");
+    assert_eq!(attempt("green", &states, Arc::default())?.1, "", "the same table");
     server.sql(&format!(
         "DROP TABLE green.moving; CREATE TABLE blue.moving {columns}; CREATE TABLE green.moving {columns}"
     ))?;
-    assert_eq!(attempt("blue", &states)?.1, "", "a restored dump");
+    assert_eq!(attempt("blue", &states, Arc::default())?.1, "", "a restored dump");
 
-    let (state, warnings) = attempt("green", &states)?;
-    assert!(
-        warnings.contains("leads to schema green") && warnings.contains("rows are in schema blue"),
-        "{warnings}"
+    server.sql("DELETE FROM blue.moving")?;
+    assert_eq!(
+        attempt("green", &states, Arc::default())?,
+        (states[0].clone(), String::new())
     );
-    assert_eq!(state, states[0], "later attempts warn too");
+    assert_eq!(contents(server, "blue.moving")?, "1=a");
+
+    server.sql("DROP TABLE blue.moving")?;
+    let blocked = attempt("green", &states, Arc::default()).map(drop);
+    let accepted = accepting(blocked, &["leads to schema green", "gone from schema blue"]);
+    assert_eq!(contents(server, "green.moving")?, "");
+    attempt("green", &states, accepted)?;
+    assert_eq!(contents(server, "green.moving")?, "1=a");
+    Ok(())
+}
+
+/// One of two subtasks of a sink.
+fn subtask(spec: &TableSpec, subtask: u32, attempt: u64, warnings: Arc<Warnings>) -> Result<Sink> {
+    let context = SinkContext {
+        uid: spec.options["table-name"].clone(),
+        subtask,
+        parallelism: 2,
+        warnings,
+        ..context(JobId(4), attempt)
+    };
+    let writer = holdfast_connectors::registry()
+        .sink(spec)?
+        .writer(context.clone())?;
+    Ok(Sink { writer, context })
+}
+
+fn two_spellings_of_a_key_share_no_row(server: &mut Server) -> Result<()> {
+    const UUID: &str = "123E4567-E89B-12D3-A456-426614174000";
+    let spec = TableSpec {
+        primary_key: vec![1],
+        ..table(server, &[("table-name", "spelled")])
+    };
+    let ids = || server.sql("SELECT id FROM spelled");
+    for (stored, first, second) in [
+        ("uuid", UUID, UUID.to_lowercase().as_str()),
+        ("char(5)", "a", "a "),
+        ("varchar(2)", "ab ", "ab"),
+        ("int", "07", "7"),
+    ] {
+        server.sql(&format!(
+            "DROP TABLE IF EXISTS spelled; CREATE TABLE spelled (id int, word {stored} PRIMARY KEY)"
+        ))?;
+        let mut sink = Sink::new(server, "spelled", &[1], DEAD_LETTERS)?;
+        sink.apply(&[
+            (Insert, 1, first),
+            (Insert, 2, second),
+            (UpdateAfter, 3, first),
+            (Delete, 2, second),
+        ])?;
+        assert_eq!(
+            (ids()?.as_str(), sink.dead_letters()),
+            ("3", vec![1, 3]),
+            "{stored}"
+        );
+        sink.apply(&[(Delete, 3, first), (Insert, 4, second), (UpdateAfter, 5, second)])?;
+        assert_eq!((ids()?.as_str(), sink.dead_letters()), ("5", vec![]), "{stored}");
+        // The next column's sink must not know these keys.
+        sink.apply(&[(Delete, 5, second)])?;
+    }
+    let mut first = subtask(&spec, 0, 1, Arc::default())?;
+    first.apply(&[(Insert, 1, "07")])?;
+    let blocked = subtask(&spec, 1, 1, Arc::default())?.apply(&[(Insert, 2, "7")]);
+    let accepted = accepting(blocked, &["another spelling", "column 'word'"]);
+    assert_eq!(ids()?, "1");
+    subtask(&spec, 0, 2, accepted)?.apply(&[(Insert, 1, "07"), (Insert, 2, "7")])?;
+    assert_eq!(ids()?, "2");
+    Ok(())
+}
+
+fn a_delete_does_not_overtake_another_subtask(server: &mut Server) -> Result<()> {
+    server.sql(
+        "CREATE TABLE folders (id bigint PRIMARY KEY, word bigint, FOREIGN KEY (word) REFERENCES folders (id) ON DELETE CASCADE);
+         INSERT INTO folders VALUES (1, 1), (2, NULL), (3, 1), (4, 3)",
+    )?;
+    let spec = table(server, &[("table-name", "folders")]);
+    let mut deleting = subtask(&spec, 0, 3, Arc::default())?;
+    deleting
+        .writer
+        .write_changelog(&rows(&[(5, "2"), (1, "")]), &[Insert, Delete])?;
+    let deleted = deleting.writer.prepare(CheckpointId(1))?;
+    wait::until_true("the row before the delete", LATER, || {
+        Ok(contents(server, "folders")?.contains("5=2"))
+    })?;
+    subtask(&spec, 1, 3, Arc::default())?.apply(&[(UpdateAfter, 3, "2")])?;
+    deleted()?;
+    assert_eq!(contents(server, "folders")?, "2=NULL 3=2 4=3 5=2");
+    accepting(deleting.apply(&[(Delete, 3, "")]), &["would cascade"]);
+    assert_eq!(contents(server, "folders")?, "2=NULL 3=2 4=3 5=2");
     Ok(())
 }
 
@@ -642,12 +734,12 @@ fn keys_that_would_be_rounded_are_rejected(server: &mut Server) -> Result<()> {
         sink.apply(&[(Delete, 2, rounded)])?;
         assert_eq!(server.sql("SELECT id FROM coarse")?, "1", "{stored}");
     }
-    // Another spelling of the same value is accepted.
+    // A key need not have the database's spelling.
     create(server, "int")?;
     let mut sink = Sink::new(server, "coarse", &[1], RejectionPolicy::default())?;
     sink.apply(&[(Insert, 1, "00"), (Delete, 1, "abc")])?;
     assert_eq!(server.sql("SELECT id FROM coarse")?, "1");
-    assert!(sink.warnings().contains("normalises"), "{}", sink.warnings());
+    assert_eq!(sink.warnings(), "");
     sink.apply(&[(Delete, 1, "00")])?;
     assert_eq!(server.sql("SELECT id FROM coarse")?, "");
     // The database must not compare text as numbers.

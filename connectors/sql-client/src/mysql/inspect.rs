@@ -2,14 +2,14 @@
 
 use super::MySql;
 use crate::stored::StoredColumn;
-use crate::write::target::{TargetTable, UniqueIndex};
+use crate::write::target::{SelfReference, TargetTable, UniqueIndex};
 use crate::{Error, SqlDialect, TableDefinition};
 use mysql_async::Row;
 use mysql_async::prelude::Queryable;
 use std::collections::BTreeMap;
 
 #[derive(Default)]
-pub(super) struct MySqlIndex {
+pub(crate) struct MySqlIndex {
     is_unique: bool,
     /// It holds only the first characters of a column.
     is_prefix: bool,
@@ -21,10 +21,40 @@ fn field(row: &Row, name: &str) -> String {
     row.get_opt(name).and_then(Result::ok).unwrap_or_default()
 }
 
+fn hex(bytes: &[u8]) -> String {
+    let digits: Vec<_> = bytes.iter().map(|byte| format!("{byte:02x}")).collect();
+    format!("x'{}'", digits.concat())
+}
+
 /// Safe with and without `NO_BACKSLASH_ESCAPES`.
 pub(crate) fn literal(text: &str) -> String {
-    let digits: Vec<_> = text.bytes().map(|byte| format!("{byte:02x}")).collect();
-    format!("_utf8mb4 x'{}'", digits.concat())
+    format!("_utf8mb4 {}", hex(text.as_bytes()))
+}
+
+/// A value of a column as SQL, if comparisons with it agree with the column's order. An enum is ordered by its numbers and
+/// compared by its labels, the text of a float is rounded, and that of a `timestamp` repeats when summer time ends.
+pub(crate) fn key_literal(type_name: &str, value: &[u8]) -> Option<String> {
+    let text = str::from_utf8(value).ok();
+    match type_name.split(['(', ' ']).next()? {
+        "tinyint" | "smallint" | "mediumint" | "int" | "bigint" | "decimal" | "year" => {
+            let is_number = |text: &&str| text.bytes().all(|byte| matches!(byte, b'0'..=b'9' | b'-' | b'.'));
+            text.filter(is_number).map(str::to_owned)
+        }
+        "char" | "varchar" | "date" | "datetime" | "time" | "uuid" => text.map(literal),
+        "binary" | "varbinary" => Some(hex(value)),
+        _ => None,
+    }
+}
+
+/// The foreign key in a line of `SHOW CREATE TABLE`, if a delete changes other rows of the table `name` through it.
+fn self_reference(line: &str, name: &str) -> Option<SelfReference> {
+    let (_, rest) = line.split_once(" FOREIGN KEY (")?;
+    let (referring, rest) = rest.split_once(&format!(") REFERENCES {name} ("))?;
+    let (referenced, action) = rest.split_once(") ON DELETE ")?;
+    (action.starts_with("CASCADE") || action.starts_with("SET ")).then(|| SelfReference {
+        referring: referring.to_owned(),
+        referenced: referenced.to_owned(),
+    })
 }
 
 /// All other collations ignore at least trailing blanks.
@@ -76,7 +106,7 @@ impl MySql {
     }
 
     /// A table's indexes by name; none for a view, or if the server does not show them.
-    pub(super) async fn indexes(
+    pub(crate) async fn indexes(
         &mut self,
         table: &TableDefinition,
     ) -> Result<BTreeMap<String, MySqlIndex>, Error> {
@@ -96,6 +126,15 @@ impl MySql {
     async fn shown_columns(&mut self, table: &TableDefinition) -> Result<Vec<Row>, Error> {
         self.shown(format!("SHOW FULL COLUMNS FROM {}", table.sql_name()))
             .await
+    }
+
+    /// The types of all columns, by their names in lower case.
+    pub(crate) async fn type_names(
+        &mut self,
+        table: &TableDefinition,
+    ) -> Result<BTreeMap<String, String>, Error> {
+        let typed = |row: &Row| (field(row, "Field").to_lowercase(), field(row, "Type"));
+        Ok(self.shown_columns(table).await?.iter().map(typed).collect())
     }
 
     /// One for each declared column.
@@ -169,8 +208,9 @@ impl MySql {
         };
         // `information_schema` hides constraints from a user who has privileges on the table only.
         let definition = self.definition(table).await?;
-        let to_itself = format!(" REFERENCES {} (", parts.last().map_or("", String::as_str));
-        target.has_self_reference = definition.as_ref().is_some_and(|text| text.contains(&to_itself));
+        let own_name = parts.last().map_or("", String::as_str);
+        let lines = definition.iter().flat_map(|text| text.lines());
+        target.self_references = lines.filter_map(|line| self_reference(line, own_name)).collect();
         target.is_transactional = field(row, "transactions") != "NO";
         target.has_side_effects = field(row, "effects") != "0"
             || definition.is_none_or(|text| text.contains(" FOREIGN KEY ("))

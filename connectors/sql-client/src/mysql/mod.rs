@@ -3,13 +3,13 @@
 pub(crate) mod error;
 mod inspect;
 
-pub(crate) use inspect::literal;
+pub(crate) use inspect::{key_literal, literal};
 
 use crate::connection::KEEPALIVE;
 use crate::scan::RowStream;
 use crate::table::Parameter;
 use crate::tls::{self, Mode, TlsSettings};
-use crate::{DatabaseUrl, DeclaredType, Error, JdbcErrorKind, SqlDialect, TableDefinition, WireConnection};
+use crate::{DatabaseUrl, DeclaredType, Error, JdbcErrorKind, TableDefinition, WireConnection};
 use futures::{FutureExt, StreamExt, TryStreamExt};
 use mysql_async::consts::ColumnType;
 use mysql_async::prelude::Queryable;
@@ -211,25 +211,9 @@ impl MySql {
         &mut self,
         table: &TableDefinition,
         kinds: Vec<DeclaredType>,
-        columns: &str,
-        filter: &str,
+        sql: String,
     ) -> Result<RowStream<'_>, Error> {
-        // Rows must come in the same order each time. InnoDB stores them by primary key, so that order costs no sort.
-        let indexes = self.indexes(table).await?;
-        let rest = match indexes.get("PRIMARY") {
-            Some(key) => {
-                let names: Vec<_> = key
-                    .columns
-                    .iter()
-                    .map(|name| SqlDialect::MySql.quote(name))
-                    .collect();
-                format!("{filter} ORDER BY {}", names.join(", "))
-            }
-            None if indexes.is_empty() => filter.to_owned(),
-            None => format!("USE INDEX () {filter}"),
-        };
         self.connection()?.query_drop(NO_TIMEOUTS).await?;
-        let sql = format!("SELECT {columns} FROM {} {rest}", table.sql_name());
         self.query(table, kinds, sql, &[]).await
     }
 

@@ -4,7 +4,7 @@ use super::{Postgres, literal};
 use crate::sql::Sql;
 use crate::stored::StoredColumn;
 use crate::table::Parameter;
-use crate::write::target::{TableLocation, TargetTable, UniqueIndex};
+use crate::write::target::{SelfReference, TargetTable, UniqueIndex};
 use crate::{DeclaredType, Error, JdbcErrorKind, SqlDialect, TableDefinition};
 
 /// Name, type and nondeterministic collation of each column. A domain counts as its base type, and the collation may be that
@@ -33,15 +33,27 @@ const INDEXES: &str =
         AND NOT EXISTS (SELECT FROM pg_inherits WHERE inhrelid = i.indexrelid)
     ORDER BY 1, k";
 
-/// Whether changes have side effects, constraints can be deferred, and the table refers to itself; then its object id and
-/// schema. A foreign key that points to another table only reads that table, so it cannot observe an order.
+/// Whether changes have side effects, and whether constraints can be deferred. A foreign key that points to another table only
+/// reads that table, so it cannot observe an order.
 const EFFECTS: &str = "SELECT (EXISTS (SELECT FROM pg_class WHERE oid IN (SELECT id FROM tree)
                 AND (relkind NOT IN ('r', 'p') OR relhasrules))
             OR EXISTS (SELECT FROM pg_trigger WHERE tgrelid IN (SELECT id FROM tree) AND NOT tgisinternal)
             OR EXISTS (SELECT FROM pg_constraint WHERE confrelid IN (SELECT id FROM tree)))::text,
-        EXISTS (SELECT FROM pg_trigger WHERE tgrelid IN (SELECT id FROM tree) AND tgdeferrable)::text,
-        EXISTS (SELECT FROM pg_constraint WHERE conrelid IN (SELECT id FROM tree) AND confrelid IN (SELECT id FROM tree))::text,
-        oid::text, relnamespace::regnamespace::text FROM pg_class WHERE oid = (SELECT id FROM root)";
+        EXISTS (SELECT FROM pg_trigger WHERE tgrelid IN (SELECT id FROM tree) AND tgdeferrable)::text";
+
+/// The referring and the referenced columns of each foreign key by which a delete changes other rows of the same table.
+const SELF_REFERENCES: &str = "SELECT
+        (SELECT string_agg(quote_ident(attname), ', ' ORDER BY array_position(conkey, attnum)) FROM pg_attribute
+            WHERE attrelid = conrelid AND attnum = ANY (conkey)),
+        (SELECT string_agg(quote_ident(attname), ', ' ORDER BY array_position(confkey, attnum)) FROM pg_attribute
+            WHERE attrelid = conrelid AND attnum = ANY (confkey))
+    FROM pg_constraint WHERE conrelid = (SELECT id FROM root) AND confrelid = conrelid AND confdeltype IN ('c', 'n', 'd')";
+
+/// The columns of a primary key, and whether the login may read each.
+const PRIMARY_KEY: &str = "SELECT a.attname::text, has_column_privilege(a.attrelid, a.attnum, 'SELECT')::text
+    FROM pg_index i CROSS JOIN generate_series(0, i.indnkeyatts - 1) AS k
+        JOIN pg_attribute a ON a.attrelid = i.indrelid AND a.attnum = i.indkey[k]
+    WHERE i.indisprimary";
 
 impl Postgres {
     /// The rows of a query; NULL is empty.
@@ -118,18 +130,37 @@ impl Postgres {
             }
             target.unique_indexes.extend((!is_generated).then_some(index));
         }
-        if let [has_side_effects, has_deferrable, has_self_reference, oid, schema] =
+        if let [has_side_effects, has_deferrable] =
             &self.texts(&format!("{with} {EFFECTS}")).await?.concat()[..]
         {
-            target.location = oid.parse().ok().map(|oid| TableLocation {
-                oid,
-                schema: schema.clone(),
-            });
             target.has_side_effects = has_side_effects == "true";
-            target.has_self_reference = has_self_reference == "true";
             target.has_deferrable_constraints = has_deferrable == "true";
         }
+        for row in self.texts(&format!("{with} {SELF_REFERENCES}")).await? {
+            if let Ok([referring, referenced]) = <[String; 2]>::try_from(row) {
+                target.self_references.push(SelfReference {
+                    referring,
+                    referenced,
+                });
+            }
+        }
         Ok(target)
+    }
+
+    /// The names of the primary key's columns. Empty unless the server shows one that the login may read.
+    pub(crate) async fn primary_key(&self, table: &TableDefinition) -> Result<Vec<String>, Error> {
+        let name = literal(&table.sql_name());
+        let sql = format!("{PRIMARY_KEY} AND i.indrelid = to_regclass({name}) ORDER BY k");
+        let rows = match self.texts(&sql).await {
+            Err(error) if error.kind.is_permanent() => Vec::new(),
+            rows => rows?,
+        };
+        let readable = |row: Vec<String>| match &row[..] {
+            [name, may_read] if may_read == "true" => Some(name.clone()),
+            _ => None,
+        };
+        let names: Option<Vec<_>> = rows.into_iter().map(readable).collect();
+        Ok(names.unwrap_or_default())
     }
 
     /// The types of the columns `key`, also of a query; nothing is known of the other columns.

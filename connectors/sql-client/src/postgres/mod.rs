@@ -11,7 +11,7 @@ use crate::connection::KEEPALIVE;
 use crate::scan::RowStream;
 use crate::table::Parameter;
 use crate::tls::{Mode, TlsSettings};
-use crate::{DatabaseUrl, DeclaredType, Error, TableDefinition};
+use crate::{DatabaseUrl, DeclaredType, Error};
 use bytes::BytesMut;
 use futures::{StreamExt, TryStreamExt, future};
 use tokio_postgres::config::{ChannelBinding, SslMode, TargetSessionAttrs};
@@ -227,20 +227,15 @@ impl Postgres {
         Ok(last.and_then(|row| row.try_get(0).ok()??.parse().ok()))
     }
 
-    pub(crate) async fn scan(
-        &self,
-        table: &TableDefinition,
-        columns: &str,
-        filter: &str,
-    ) -> Result<RowStream<'_>, Error> {
-        let from = table.relation();
-        // Apart from the query: before version 13 a timeout counts from the beginning of a message.
+    pub(crate) async fn scan(&self, query: &str, reads_stored_order: bool) -> Result<RowStream<'_>, Error> {
         let begin = &self.begin;
+        let order = if reads_stored_order { STORED_ORDER } else { "" };
+        // Apart from the query: before version 13 a timeout counts from the beginning of a message.
         self.batch(&format!(
-            "{begin}; SET TRANSACTION READ ONLY; {STORED_ORDER}; {EXACT_TEXT}; {NO_TIMEOUTS}"
+            "{begin}; SET TRANSACTION READ ONLY; {order}; {EXACT_TEXT}; {NO_TIMEOUTS}"
         ))
         .await?;
-        let sql = format!("SELECT {columns} FROM {from}\n{filter}; COMMIT");
+        let sql = format!("{query}; COMMIT");
         let messages = self.client.simple_query_raw(&sql).await?.err_into::<Error>();
         let rows = messages.try_filter_map(async |message| {
             let SimpleQueryMessage::Row(row) = message else {

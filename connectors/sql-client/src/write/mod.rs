@@ -2,20 +2,23 @@
 //! that fails is rolled back and tried with half of its changes, so no change is committed twice.
 
 mod plan;
+mod spellings;
 pub(crate) mod target;
 mod transaction;
 
 pub use plan::ChangeBuffer;
-pub use target::{TableLocation, TableWarning};
+pub use spellings::KeySpellings;
+pub use target::TableWarning;
 
 use crate::connection::{SqlConnection, with_timeout};
 use crate::stored::ValueFit;
-use crate::{Error, JdbcErrorKind, TableDefinition, WriterFence};
-use plan::StatementPlanner;
+use crate::{Error, JdbcErrorKind, TableDefinition, TableLocation, TableLoss, WriterFence};
+use plan::{StatementBatch, StatementPlanner};
+use spellings::SpelledKey;
 use std::ops::Range;
 use std::time::Duration;
 use target::TargetTable;
-use tokio::time::Instant;
+use tokio::time::{Instant, sleep};
 use transaction::WriteTransaction;
 
 /// Longer than InnoDB waits for a lock, so that its own error comes first.
@@ -28,18 +31,35 @@ const ORDERED_STATEMENTS_MAX: usize = 1000;
 const DEFERRED_STEPS_MAX: usize = 16;
 /// Longer ones are not tried: each row that is rejected in the end costs twice as many writes.
 const DEFERRED_CHANGES_MAX: usize = 16_384;
+/// How long a delete that would cascade waits for other subtasks to move or delete its children: five default flush intervals.
+const CHILDREN_WAIT: Duration = Duration::from_secs(5);
+const POLL_INTERVAL: Duration = Duration::from_millis(20);
 
-/// What a [`TableWriter`] reports besides errors.
-pub trait Reporter {
+const OTHER_TABLE: &str = "table names that lead to another schema than when the job began";
+const MERGED_KEYS: &str = "key columns in which two spellings of a key share one row";
+const UNORDERED_CASCADES: &str = "tables whose deletes cascade although several subtasks write them";
+
+/// The subtask that a [`TableWriter`] works for.
+pub trait WriterContext {
     /// Something is amiss with the table. Each warning comes once.
     fn warn(&self, warning: &TableWarning);
-    /// So many written rows have this flaw.
-    fn count(&self, warning: &TableWarning, rows: u64);
-    /// The table's name leads to this table of PostgreSQL. Called at each inspection.
-    fn locate(&self, location: &TableLocation);
+    /// Lets the writer go past a loss.
+    ///
+    /// # Errors
+    /// If no user has accepted it.
+    fn accept(&self, loss: TableLoss) -> Result<(), Error>;
+    /// Whether a rejected row is set aside, instead of stopping the job.
+    fn has_dead_letter_table(&self) -> bool;
+    /// The table that the job has found first, in any attempt.
+    fn first_location(&self) -> Option<TableLocation>;
+    /// Records a table as the first one, unless the job has one.
+    fn record_location(&self, location: &TableLocation);
+    fn spellings(&self) -> &KeySpellings;
 }
 
 struct WriteSession {
+    /// Its name has the schema in which the table was found.
+    table: TableDefinition,
     connection: SqlConnection,
     /// Whether the database can keep older attempts out.
     is_fenced: bool,
@@ -55,8 +75,12 @@ pub struct TableWriter<'a> {
     parallelism: u32,
     retries_max: u32,
     deadline: Duration,
-    reporter: &'a dyn Reporter,
+    context: &'a dyn WriterContext,
     warned: Vec<TableWarning>,
+    /// The kinds of accepted losses that hold for all rows of the table.
+    accepted: Vec<&'static str>,
+    /// The table that a user has accepted in place of the first one.
+    accepted_location: Option<TableLocation>,
     /// `None` at first, and after a lost connection.
     session: Option<WriteSession>,
     /// A server that was reached once is waited for. A wrong address is reported at once.
@@ -74,7 +98,7 @@ impl<'a> TableWriter<'a> {
         fence: WriterFence,
         parallelism: u32,
         retries_max: u32,
-        reporter: &'a dyn Reporter,
+        context: &'a dyn WriterContext,
     ) -> Self {
         Self {
             table,
@@ -82,8 +106,10 @@ impl<'a> TableWriter<'a> {
             parallelism,
             retries_max,
             deadline: table.database.socket_timeout.unwrap_or(STATEMENT_DEADLINE),
-            reporter,
+            context,
             warned: Vec::new(),
+            accepted: Vec::new(),
+            accepted_location: None,
             session: None,
             was_connected: false,
             window: usize::MAX,
@@ -251,50 +277,44 @@ impl<'a> TableWriter<'a> {
     }
 
     async fn try_commit(&mut self, changes: &ChangeBuffer, range: &mut Range<usize>) -> Result<(), Error> {
-        let table = self.table;
         let mut session = self.inspected_session().await?;
-        let target = &session.target;
-        if target.needs_single_rows(table) {
-            range.end = range.start + 1;
+        let result = self.commit_in(&mut session, changes, range).await;
+        let kind = result.as_ref().err().map(|error| error.kind);
+        if kind.is_none_or(|kind| kind.is_of_row() || kind == JdbcErrorKind::Deadlock) {
+            self.session = Some(session);
         }
+        result
+    }
+
+    async fn commit_in(
+        &mut self,
+        session: &mut WriteSession,
+        changes: &ChangeBuffer,
+        range: &mut Range<usize>,
+    ) -> Result<(), Error> {
         let planner = StatementPlanner {
-            table,
-            target,
+            table: &session.table,
+            target: &session.target,
             changes,
         };
-        let rounded_key = |row| Some((row, planner.key_column_with(ValueFit::Rounded, row)?));
-        match range.clone().find_map(rounded_key) {
-            Some((row, column)) if row == range.start => {
-                range.end = row + 1;
-                let text = format!(
-                    "the key {:?} would be rounded in column '{}', which is {}, and could overwrite the row of another key; widen \
-                     the column, or round the key in the query",
-                    String::from_utf8_lossy(changes.rows.value(row, column).unwrap_or_default()),
-                    table.columns[column].name,
-                    target.columns[column].type_name
-                );
-                self.session = Some(session);
-                return Err(Error::new(JdbcErrorKind::Value, text));
-            }
-            Some((row, _)) => range.end = row,
-            None => {}
+        if session.target.needs_single_rows(&session.table) {
+            range.end = range.start + 1;
         }
-        let altered_key = |row| Some((row, planner.key_column_with(ValueFit::Altered, row)?));
-        let mut altered: Vec<_> = range.clone().filter_map(altered_key).collect();
+        end_before_rounded_key(&planner, range)?;
+        self.end_before_cascade(&planner, &mut session.connection, range)
+            .await?;
+        let spelled = range.clone().filter_map(|row| SpelledKey::of(&planner, row));
+        let spelled: Vec<_> = spelled.collect();
+        let reserved = self.reserve_spellings(&planner, &spelled, range)?;
         // Keys that differ here and are equal there must not be reordered.
-        let keeps_order = target.observes_order(table) || !altered.is_empty();
+        let keeps_order =
+            session.target.observes_order(&session.table) || self.accepted.contains(&MERGED_KEYS);
         let mut batches = planner.batches(range.clone(), keeps_order);
         if keeps_order && let Some(first_left) = batches.get(ORDERED_STATEMENTS_MAX) {
             range.end = first_left.rows[0];
             batches.truncate(ORDERED_STATEMENTS_MAX);
         }
-        let transaction = WriteTransaction {
-            table,
-            target,
-            changes,
-            batches: &batches,
-            deadline: self.deadline,
-        };
+        let transaction = self.transaction(&planner, &batches);
         let result = match &mut session.connection {
             SqlConnection::Postgres(postgres) => {
                 let fence = session.is_fenced.then_some(self.fence);
@@ -302,28 +322,132 @@ impl<'a> TableWriter<'a> {
             }
             SqlConnection::MySql(mysql) => transaction.on_mysql(mysql).await,
         };
-        if result.is_ok() {
-            let sent: usize = batches.iter().map(|batch| batch.rows.len()).sum();
-            self.merged_changes += range.len().saturating_sub(sent) as u64;
-        }
-        altered.retain(|(row, _)| range.contains(row) && !changes.deletes[*row]);
-        if let (Ok(()), Some((row, column))) = (&result, altered.first()) {
-            let warning = TableWarning {
-                what: "rows whose key the database truncates or normalises; different keys can collide in one row",
-                example: format!(
-                    "{:?} in column '{}', which is {}; widen the column, or normalise the key in the query",
-                    String::from_utf8_lossy(changes.rows.value(*row, *column).unwrap_or_default()),
-                    table.columns[*column].name,
-                    target.columns[*column].type_name
-                ),
-            };
-            self.reporter.count(&warning, altered.len() as u64);
-        }
-        let kind = result.as_ref().err().map(|error| error.kind);
-        if kind.is_none_or(|kind| kind.is_of_row() || kind == JdbcErrorKind::Deadlock) {
-            self.session = Some(session);
-        }
+        let committed_end = if result.is_ok() { range.end } else { range.start };
+        self.context
+            .spellings()
+            .settle(&spelled, &reserved, committed_end);
+        let sent: usize = batches.iter().map(|batch| batch.rows.len()).sum();
+        self.merged_changes += (committed_end - range.start).saturating_sub(sent) as u64;
         result
+    }
+
+    fn transaction<'t>(
+        &self,
+        planner: &StatementPlanner<'t>,
+        batches: &'t [StatementBatch],
+    ) -> WriteTransaction<'t> {
+        WriteTransaction {
+            table: planner.table,
+            target: planner.target,
+            changes: planner.changes,
+            batches,
+            deadline: self.deadline,
+        }
+    }
+
+    fn accept(&mut self, kind: &'static str, message: String) -> Result<(), Error> {
+        let occurrence = String::new();
+        self.context.accept(TableLoss {
+            kind,
+            occurrence,
+            message,
+        })?;
+        self.accepted.push(kind);
+        Ok(())
+    }
+
+    /// Ends `range` before a key that is known in another spelling, and refuses such a key at its start. Returns what
+    /// [`KeySpellings::reserve`] does.
+    fn reserve_spellings(
+        &mut self,
+        planner: &StatementPlanner<'_>,
+        keys: &[SpelledKey],
+        range: &mut Range<usize>,
+    ) -> Result<Vec<bool>, Error> {
+        if self.accepted.contains(&MERGED_KEYS) {
+            return Ok(Vec::new());
+        }
+        let reserved = self.context.spellings().reserve(keys);
+        let Some(&SpelledKey { row, column, .. }) = keys.get(reserved.len()) else {
+            return Ok(reserved);
+        };
+        range.end = row.max(range.start + 1);
+        if row > range.start {
+            return Ok(reserved);
+        }
+        let reason = format!(
+            "{} is another spelling of a key that the job has written, and would change that key's row; normalise the key in \
+             the query, as with LOWER or RTRIM, or make the column text",
+            planner.describe(row, column)
+        );
+        if self.context.has_dead_letter_table() {
+            return Err(Error::new(JdbcErrorKind::Value, reason));
+        }
+        // The next attempt would not know the other spelling, and so would not reject the row again.
+        let message = format!("{reason}; if the job goes on, all spellings of a key share one row");
+        self.accept(MERGED_KEYS, message)?;
+        Ok(reserved)
+    }
+
+    /// With several subtasks, a delete can overtake the change that moves a child row away, and then cascade to that row. So
+    /// each delete begins a transaction, once its row has no children.
+    async fn end_before_cascade(
+        &mut self,
+        planner: &StatementPlanner<'_>,
+        connection: &mut SqlConnection,
+        range: &mut Range<usize>,
+    ) -> Result<(), Error> {
+        let is_unordered = self.parallelism > 1 && !planner.target.self_references.is_empty();
+        if !is_unordered || self.accepted.contains(&UNORDERED_CASCADES) {
+            return Ok(());
+        }
+        let first = range.start;
+        let is_delete = |row: &usize| {
+            planner.changes.deletes[*row] && planner.key_column_with(ValueFit::Impossible, *row).is_none()
+        };
+        range.end = (first + 1..range.end).find(is_delete).unwrap_or(range.end);
+        let transaction = self.transaction(planner, &[]);
+        let began = Instant::now();
+        while is_delete(&first) && transaction.cascades(connection, first).await? {
+            if began.elapsed() >= CHILDREN_WAIT {
+                let message = format!(
+                    "the delete of {} would cascade to other rows of the table, whose earlier changes another subtask may \
+                     still have; SET 'parallelism.default' = '1' keeps the order of all changes; if the job goes on, this and \
+                     later deletes can remove rows that were moved to another parent",
+                    planner.describe(first, planner.table.key[0])
+                );
+                return self.accept(UNORDERED_CASCADES, message);
+            }
+            sleep(POLL_INTERVAL).await;
+        }
+        Ok(())
+    }
+
+    /// The table with the schema in which the job has found it first.
+    async fn located_table(&mut self, connection: &SqlConnection) -> Result<TableDefinition, Error> {
+        let first = self.context.first_location();
+        let location = with_timeout(self.deadline, self.table.locate(connection, first.as_ref())).await?;
+        match (&first, &location) {
+            (None, Some(location)) => self.context.record_location(location),
+            (Some(first), Some(other))
+                if !first.is_same_table(other) && location != self.accepted_location =>
+            {
+                let loss = TableLoss {
+                    kind: OTHER_TABLE,
+                    occurrence: other.schema.clone(),
+                    message: format!(
+                        "the search path leads to schema {}, and the table with the job's earlier rows is gone from schema {}; \
+                         put the schema into 'table-name' with `holdfast update`, which backfills the table where it can; if the \
+                         job goes on, the table gets only the rows that change from now on",
+                        other.schema, first.schema
+                    ),
+                };
+                self.context.accept(loss)?;
+                self.accepted_location.clone_from(&location);
+            }
+            _ => {}
+        }
+        Ok(self.table.at(location.as_ref()))
     }
 
     /// Takes the session out of `self`, so that one that fails is dropped.
@@ -338,16 +462,15 @@ impl<'a> TableWriter<'a> {
         {
             return Ok(session);
         }
+        session.table = self.located_table(&session.connection).await?;
+        let table = &session.table;
         session.target = match &mut session.connection {
             SqlConnection::Postgres(postgres) => {
-                with_timeout(self.deadline, postgres.watched(postgres.inspect(self.table))).await?
+                with_timeout(self.deadline, postgres.watched(postgres.inspect(table))).await?
             }
-            SqlConnection::MySql(mysql) => with_timeout(self.deadline, mysql.inspect(self.table)).await?,
+            SqlConnection::MySql(mysql) => with_timeout(self.deadline, mysql.inspect(table)).await?,
         };
         session.inspected = Some(Instant::now());
-        if let Some(location) = &session.target.location {
-            self.reporter.locate(location);
-        }
         for warning in session.target.warnings(self.table, self.parallelism) {
             self.warn_once(warning);
         }
@@ -356,7 +479,7 @@ impl<'a> TableWriter<'a> {
 
     fn warn_once(&mut self, warning: TableWarning) {
         if !self.warned.contains(&warning) {
-            self.reporter.warn(&warning);
+            self.context.warn(&warning);
             self.warned.push(warning);
         }
     }
@@ -376,10 +499,28 @@ impl<'a> TableWriter<'a> {
             });
         }
         Ok(WriteSession {
+            table: self.table.clone(),
             is_fenced: refusal.is_none(),
             connection,
             target: TargetTable::unknown(self.table),
             inspected: None,
         })
     }
+}
+
+/// Ends `range` before a key that its column would round, and refuses such a key at its start.
+fn end_before_rounded_key(planner: &StatementPlanner<'_>, range: &mut Range<usize>) -> Result<(), Error> {
+    let rounded_key = |row| Some((row, planner.key_column_with(ValueFit::Rounded, row)?));
+    let Some((row, column)) = range.clone().find_map(rounded_key) else {
+        return Ok(());
+    };
+    range.end = row.max(range.start + 1);
+    if row > range.start {
+        return Ok(());
+    }
+    let text = format!(
+        "{} would be rounded, and could overwrite the row of another key; widen the column, or round the key in the query",
+        planner.describe(row, column)
+    );
+    Err(Error::new(JdbcErrorKind::Value, text))
 }

@@ -88,10 +88,19 @@ impl<'a> StatementPlanner<'a> {
     pub(super) fn key_column_with(&self, fit: ValueFit, row: usize) -> Option<usize> {
         self.table.key.iter().copied().find(|column| {
             let stored = self.target.columns[*column].data_type;
-            let declared = self.table.columns[*column].kind;
             let value = self.changes.rows.value(row, *column);
-            value.is_some_and(|value| stored.fit(value, declared, self.table.database.dialect) == fit)
+            value.is_some_and(|value| stored.fit(value, self.table.database.dialect) == fit)
         })
+    }
+
+    /// A value of a key column, as messages name it.
+    pub(super) fn describe(&self, row: usize, column: usize) -> String {
+        format!(
+            "the key {:?} in column '{}', which is {},",
+            String::from_utf8_lossy(self.changes.rows.value(row, column).unwrap_or_default()),
+            self.table.columns[column].name,
+            self.target.columns[column].type_name
+        )
     }
 
     /// The statements for these changes. With `keeps_order` the database sees each change, in order.

@@ -1,8 +1,8 @@
 //! What a writer knows of the database's table, and the warnings that follow from it. Pure.
 
 use crate::sql::Sql;
-use crate::stored::{StoredColumn, StoredType};
-use crate::{DeclaredType, SqlDialect, TableDefinition};
+use crate::stored::StoredColumn;
+use crate::{SqlDialect, TableDefinition};
 
 /// Something that the job's operators should know about its target.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -13,11 +13,11 @@ pub struct TableWarning {
     pub example: String,
 }
 
-/// The table of PostgreSQL that a name leads to.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub struct TableLocation {
-    pub oid: u32,
-    pub schema: String,
+/// A foreign key by which a delete changes other rows of its own table. The columns are lists in SQL.
+#[derive(Debug, Clone)]
+pub(crate) struct SelfReference {
+    pub referring: String,
+    pub referenced: String,
 }
 
 /// A unique index or an exclusion constraint.
@@ -33,8 +33,6 @@ pub(crate) struct UniqueIndex {
 /// The database's side of a sink.
 #[derive(Debug, Clone)]
 pub(crate) struct TargetTable {
-    /// `None` in MySQL, which has no search path.
-    pub location: Option<TableLocation>,
     /// One for each declared column.
     pub columns: Vec<StoredColumn>,
     /// Without those on a generated number that the job does not write.
@@ -43,8 +41,7 @@ pub(crate) struct TargetTable {
     pub has_side_effects: bool,
     /// It has columns that the job does not write.
     pub has_other_columns: bool,
-    /// A foreign key points from the table to itself.
-    pub has_self_reference: bool,
+    pub self_references: Vec<SelfReference>,
     pub has_deferrable_constraints: bool,
     /// A statement that fails leaves nothing behind.
     pub is_transactional: bool,
@@ -70,12 +67,11 @@ impl TargetTable {
     /// What is assumed of a table whose definition cannot be read.
     pub(crate) fn unknown(table: &TableDefinition) -> Self {
         Self {
-            location: None,
             columns: vec![StoredColumn::default(); table.columns.len()],
             unique_indexes: Vec::new(),
             has_side_effects: true,
             has_other_columns: true,
-            has_self_reference: false,
+            self_references: Vec::new(),
             has_deferrable_constraints: false,
             is_transactional: true,
             is_strict: true,
@@ -154,25 +150,17 @@ impl TargetTable {
                 format!("add a unique index on ({})", table.column_list(&table.key)),
             );
         }
-        for (index, (column, stored)) in table.columns.iter().zip(&self.columns).enumerate() {
-            let described = format!("column '{}' is {}", column.name, stored.type_name);
-            let is_padded = matches!(stored.data_type, StoredType::Text { is_padded: true, .. });
-            if is_padded && column.kind == DeclaredType::Text && table.key.contains(&index) {
-                warn(
-                    "key columns that drop trailing blanks; keys that differ only in those share one row",
-                    format!("{described}; make it varchar if keys can end in blanks"),
-                );
-            }
+        for (column, stored) in table.columns.iter().zip(&self.columns) {
             if stored.data_type.is_narrower_than(column.kind) {
                 warn(
                     "columns that are narrower in the database than declared; larger values are rejected and fractions lose precision",
-                    described,
+                    format!("column '{}' is {}", column.name, stored.type_name),
                 );
             }
         }
-        if self.has_self_reference && parallelism > 1 {
+        if !self.self_references.is_empty() && parallelism > 1 {
             warn(
-                "tables with a foreign key to themselves that several subtasks write; a delete can overtake a change of a child row and cascade",
+                "tables with a foreign key to themselves that several subtasks write; a delete that would cascade blocks the job",
                 "SET 'parallelism.default' = '1' keeps the order of all changes".to_owned(),
             );
         }

@@ -2,7 +2,7 @@
 
 use super::plan::{ChangeBuffer, StatementBatch};
 use super::target::TargetTable;
-use crate::connection::with_timeout;
+use crate::connection::{SqlConnection, with_timeout};
 use crate::mysql::MySql;
 use crate::postgres::Postgres;
 use crate::table::Parameter;
@@ -48,6 +48,28 @@ impl<'a> WriteTransaction<'a> {
                 self.values(&batch.rows, &self.table.all()),
             ),
         }
+    }
+
+    /// Whether the delete at `row` would change other rows of the table through a foreign key.
+    pub(super) async fn cascades(&self, connection: &mut SqlConnection, row: usize) -> Result<bool, Error> {
+        let key = self.keys(&[row]);
+        let mut has_child = false;
+        for reference in &self.target.self_references {
+            let sql = self.target.sql(self.table).child_exists(reference);
+            match connection {
+                SqlConnection::Postgres(postgres) => {
+                    let found = |_| {
+                        has_child = true;
+                        Ok(())
+                    };
+                    with_timeout(self.deadline, postgres.read(&sql, &key, found)).await?;
+                }
+                SqlConnection::MySql(mysql) => {
+                    has_child |= with_timeout(self.deadline, mysql.has_row(&sql, &key)).await?;
+                }
+            }
+        }
+        Ok(has_child)
     }
 
     /// With a fence id, the transaction first checks that no newer attempt is connected.
