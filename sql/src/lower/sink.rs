@@ -71,8 +71,8 @@ impl Lowering<'_> {
         let may_conflict = !key.is_empty() && rows_key.is_none();
         if *on_conflict == OnConflict::Error && may_conflict && !self.ignores_conflicts {
             let text = format!(
-                "ON CONFLICT DO ERROR is not supported if the query may give several rows for one key of the table '{}': write \
-                 DO DEDUPLICATE to keep the last row or DO NOTHING to keep the first, or group the rows by that key",
+                "ON CONFLICT DO ERROR is not supported if the query may give conflicting rows for one key of the table '{}': \
+                 write DO DEDUPLICATE to keep the last row or DO NOTHING to keep the first, or group the rows by that key",
                 table.name
             );
             return Err(PlanError::new(*pos, text));

@@ -93,7 +93,7 @@ fn on_conflict_do_error_needs_a_query_without_conflicts() {
     for query in ["SELECT k, v FROM t", "SELECT n, k FROM counts"] {
         let error = plan(query, &Configuration::default()).unwrap_err().to_string();
         assert!(
-            error.contains("several rows for one key of the table 'by_k'"),
+            error.contains("conflicting rows for one key of the table 'by_k'"),
             "{error}"
         );
         plan(query, &former_release).unwrap();
