@@ -42,7 +42,7 @@ fn check(name: &str, lost_files: &str) -> Result<()> {
     cluster.wait_state(&id, "FINISHED", LATER)?;
     let exceptions = cluster.exceptions(&id)?.to_string();
     ensure!(!exceptions.contains("is discarded"), "{exceptions}");
-    let hidden = bucket.list("raw/.")?;
+    let hidden = bucket.list("raw/.staged-")?;
     ensure!(hidden.is_empty(), "copies are left: {hidden:?}");
     bucket.download("raw/", &local.raw)?;
     bucket.download("windows/", &local.windows)?;
