@@ -1,8 +1,8 @@
 //! The last commit of an ended job: its sinks commit its last checkpoint, publish the rows that they have kept hidden, and remove
 //! its unfinished output.
 //!
-//! The log says that the job owes this commit, so it outlasts leaders and waits for a worker for any time. This part logs that the
-//! commit is done, or why it is given up. `/problems` reports both the wait and that reason.
+//! The log says that the job owes this commit, so it outlasts leaders and waits for a worker for any time. This part logs that
+//! the commit is done, or why it is given up. `/problems` reports both the wait and that reason.
 
 use super::last_target;
 use crate::leader::input::LogLevel;
