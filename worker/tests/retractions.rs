@@ -233,7 +233,7 @@ fn an_update_passes_as_an_update() {
 #[test]
 fn nan_and_infinity_leave_a_sum_when_they_are_retracted() {
     let x = "CAST(CASE v WHEN 0 THEN 'NaN' WHEN 8 THEN 'Infinity' WHEN 9 THEN '-Infinity' ELSE CAST(v AS STRING) END AS DOUBLE)";
-    let mut sums = Example::of(&format!(
+    let mut sums = Example::of_this_release(&format!(
         "SELECT SUM(x), VAR_POP(x), MAX(x) FROM (SELECT {x} AS x FROM a)"
     ));
     let steps = [

@@ -38,6 +38,16 @@ impl Example {
         Self { job, backend }
     }
 
+    /// Starts a query as a job that this release has submitted. It blocks at a retraction that nothing explains.
+    #[must_use]
+    pub fn of_this_release(query: &str) -> Self {
+        let mut job = TestHarness::new(&format!("{TABLES}{query}"), 0);
+        let backend = TestBackend::Named("hashmap");
+        or_panic(job.record_plan_level());
+        or_panic(job.start(1, backend));
+        Self { job, backend }
+    }
+
     /// Starts a query as a job that release 0.1.0 has submitted.
     #[must_use]
     pub fn of_first_release(query: &str) -> Self {
