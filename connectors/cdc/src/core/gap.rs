@@ -22,7 +22,7 @@ pub(crate) enum LogGap {
 
 /// The rows that the job had when a resnapshot was requested, plus the log's insertions and minus its deletions since.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) struct ExpectedRows {
+pub(crate) struct ExpectedSnapshot {
     pub count: i64,
     pub keys: Option<CdcKeySum>,
     /// The gap that may have removed some of them, as a sentence. Without one they are not compared.
@@ -31,7 +31,7 @@ pub(crate) struct ExpectedRows {
     pub is_dry_run: bool,
 }
 
-impl ExpectedRows {
+impl ExpectedSnapshot {
     /// Whether a complete resnapshot has found these rows.
     pub(super) fn are_found(&self, count: Option<i64>, keys: Option<&CdcKeySum>) -> bool {
         let differs =

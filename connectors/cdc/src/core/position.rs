@@ -1,6 +1,6 @@
 //! What a checkpoint stores of a table.
 
-use super::gap::{ExpectedRows, PassedLosses};
+use super::gap::{ExpectedSnapshot, PassedLosses};
 use super::shape::{ChunkKey, ChunkKeySorting, SourceTableName};
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
@@ -102,7 +102,7 @@ pub(crate) struct CdcPosition<L: LogPosition> {
     pub repeats_resnapshot: bool,
     /// What it must find, unless rows came or went without the log. `None` if that is not known.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub expected_rows: Option<ExpectedRows>,
+    pub expected_rows: Option<ExpectedSnapshot>,
     #[serde(default, skip_serializing_if = "PassedLosses::is_empty")]
     pub losses: PassedLosses,
     /// The number of rows that the job has, if it has counted from the first. Only a sink with as many is truncated.
@@ -172,11 +172,11 @@ impl<L: LogPosition> CdcPosition<L> {
     }
 
     /// What a resnapshot must find that is under way, or is requested now.
-    pub(super) fn rows_to_expect(&self) -> Option<ExpectedRows> {
+    pub(super) fn rows_to_expect(&self) -> Option<ExpectedSnapshot> {
         if self.resnapshot.is_some() || self.expected_rows.is_some() || !self.snapshot.tables.is_empty() {
             return self.expected_rows.clone();
         }
-        Some(ExpectedRows {
+        Some(ExpectedSnapshot {
             count: self.row_count?,
             keys: self.key_sum.clone(),
             cause: None,

@@ -79,8 +79,8 @@ pub fn cascades(server: &mut Server) -> Result<()> {
     server.sql(
         "ALTER TABLE picks ADD CONSTRAINT cart FOREIGN KEY (n) REFERENCES carts (id) ON DELETE CASCADE ON UPDATE CASCADE;
          UPDATE carts SET note = 'a'; ALTER TABLE carts ADD first int FIRST; UPDATE carts SET first = id;
-         INSERT INTO owners VALUES (6); BEGIN; DELETE FROM owners; ROLLBACK; SET foreign_key_checks = 0; DELETE FROM carts WHERE id = 5;
-         INSERT INTO picks VALUES (3, 3), (4, 4)",
+         INSERT INTO owners VALUES (6); BEGIN; DELETE FROM owners; ROLLBACK; SET foreign_key_checks = 0;
+         DELETE FROM carts WHERE id = 5; INSERT INTO picks VALUES (3, 3), (4, 4)",
     )?;
     copy.expect_copy(server, 0, "SELECT * FROM picks")?;
     ensure!(copy.markers.is_empty(), "a resnapshot without a cascade");
