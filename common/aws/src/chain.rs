@@ -132,14 +132,19 @@ impl<'a> CredentialChain<'a> {
         is_required: bool,
     ) -> Result<Option<AwsIdentity>, AwsError> {
         let environment = self.environment.clone();
-        let profiles = holdfast_runtime::blocking(move || AwsProfiles::read(&environment)).await;
-        let profiles = profiles
+        let is_named = named.is_some();
+        let profiles = holdfast_runtime::blocking(move || AwsProfiles::read(&environment, is_named)).await;
+        let mut profiles = profiles
             .map_err(|error| AwsError::Unavailable(format!("cannot read AWS profiles: {error}")))??;
         let parsed = profiles.parse().await?;
         let name = named.unwrap_or("default");
         let profile = match parsed.get_profile(name) {
             Some(profile) => profile,
-            None if named.is_none() => return Ok(None),
+            None if !is_named => {
+                return profiles
+                    .require_all_credential_settings(&parsed, name)
+                    .map(|()| None);
+            }
             // A container inherits the variable, but not the files.
             None if !is_required && !profiles.has_content => {
                 tracing::warn!(
@@ -156,6 +161,7 @@ impl<'a> CredentialChain<'a> {
                 )));
             }
         };
+        profiles.require_all_credential_settings(&parsed, name)?;
         let origin = format!("the profile '{name}'");
         let region = profile.get("region");
         if region.is_some_and(|region| region.contains('\n')) {
@@ -172,12 +178,27 @@ impl<'a> CredentialChain<'a> {
         {
             return Ok(Some(self.given(keys)));
         }
+        // The same holds for a role that is its own `source_profile`.
+        if id.is_some() {
+            profiles.remove_setting(name, "credential_process");
+        }
         let provider = ProfileFileCredentialsProvider::builder()
             .configure(&self.config())
-            .profile_files(profiles.files)
+            .profile_files(profiles.files())
             .profile_name(name)
             .build();
-        self.ask(&provider, origin).await
+        let identity = self.ask(&provider, origin).await?;
+        let unused = profiles
+            .credential_settings(name)
+            .next()
+            .filter(|_| identity.is_none());
+        match unused {
+            Some(setting) => Err(AwsError::Settings(format!(
+                "the AWS profile '{name}' has the setting '{setting}', but no credentials; check the names of its settings, such \
+                 as aws_access_key_id and aws_secret_access_key"
+            ))),
+            None => Ok(identity),
+        }
     }
 
     async fn instance(&self) -> Result<AwsIdentity, AwsError> {

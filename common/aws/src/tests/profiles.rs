@@ -16,6 +16,7 @@ s3 =
 [profile own]
 role_arn = OWN
 source_profile = own
+credential_process = false
 [profile chained]
 role_arn = OUTER
 source_profile = web
@@ -265,9 +266,72 @@ credential_process = echo '{"Version": 1, "AccessKeyId": "", "SecretAccessKey": 
             "remove the indentation",
         ),
         ("p", empty_keys, String::new(), "are empty"),
+        (
+            "p",
+            "",
+            "[p]\naws_access_key = OWN\naws_secret_key = s".to_owned(),
+            "'aws_access_key', but no credentials",
+        ),
     ] {
         let error = login(name, config, credentials.as_bytes()).await.unwrap_err();
         assert_contains(&error.to_string(), &[cause]);
+    }
+
+    machine.write(".aws/config", "[profile p]\nregion = r");
+    std::fs::remove_file(machine.path(".aws/credentials")).unwrap();
+    machine.write(".aws/credentials/is-a-directory", "");
+    let unreadable = machine
+        .login(AwsSource::DefaultChain, &[container, ("AWS_PROFILE", "p")])
+        .await;
+    assert_contains(
+        &unreadable.unwrap_err().to_string(),
+        &["cannot read", ".aws/credentials"],
+    );
+    assert_eq!(*machine.issuer.requests.lock(), [""; 0]);
+}
+
+#[tokio::test]
+async fn a_credential_setting_that_the_library_drops_is_refused() {
+    const KEY: &str = "aws_access_key_id";
+    for (config, credentials, setting) in [
+        (
+            "[default]\naws_access_key_id = K\n[profile default]\nregion = r",
+            "",
+            KEY,
+        ),
+        ("[profile \"default\"]\naws_access_key_id = K", "", KEY),
+        ("[default]\noutput = json\n  aws_access_key_id = K", "", KEY),
+        (
+            "",
+            "[other]\nregion = r\n  [default]\n  aws_access_key_id = K",
+            KEY,
+        ),
+        (
+            "",
+            "[default]\ncredential_process: vault --role=sesame",
+            "credential_process",
+        ),
+        (
+            "[default]\noutput = json\n  role_arn = R",
+            CREDENTIALS,
+            "role_arn",
+        ),
+        (
+            "[default]\nrole_arn = R\nsource_profile = own\n[own]\nrole_arn = INNER",
+            CREDENTIALS,
+            "role_arn",
+        ),
+    ] {
+        let machine = Machine::with_profiles(config, credentials).await;
+        let container = ("AWS_CONTAINER_CREDENTIALS_FULL_URI", machine.issuer.url.as_str());
+        let error = machine
+            .login(AwsSource::DefaultChain, &[container])
+            .await
+            .unwrap_err()
+            .to_string();
+        assert_contains(&error, &[&format!("cannot read the setting '{setting}'")]);
+        assert!(!error.contains("sesame"), "{error}");
+        assert_eq!(*machine.issuer.requests.lock(), [""; 0]);
     }
 }
 
