@@ -18,13 +18,19 @@ pub async fn features(command: &FeaturesCommand) -> Result<Exit, CliError> {
     );
     let answer = connect::connect(args)?.call(&call).await?;
     let level = &answer["feature_level"];
-    print(&match args.output {
-        OutputFormat::Json => format!("{answer}\n"),
-        OutputFormat::Table if level.as_u64() < Some(FEATURE_LEVEL.into()) => format!(
-            "feature level {level} is enabled, but the upgrade is unfinished: the leader runs an earlier release than this \
-             command, which has level {FEATURE_LEVEL}\n"
-        ),
-        OutputFormat::Table => format!("feature level {level} is enabled: older versions are rejected\n"),
-    });
+    let is_unfinished = level.as_u64() < Some(FEATURE_LEVEL.into());
+    match args.output {
+        OutputFormat::Json => print(&format!("{answer}\n")),
+        OutputFormat::Table if is_unfinished => {}
+        OutputFormat::Table => print(&format!(
+            "feature level {level} is enabled: older versions are rejected\n"
+        )),
+    }
+    if is_unfinished {
+        return Err(CliError::error(format!(
+            "the upgrade is unfinished: feature level {level} is enabled, because the leader runs an earlier release than this \
+             command, which has level {FEATURE_LEVEL}. Upgrade all processes, and repeat the command"
+        )));
+    }
     Ok(Exit::Ok)
 }

@@ -237,6 +237,12 @@ fn expect_bad_line_blocks(cluster: &Cluster) -> Result<()> {
 fn there_and_back(cluster: &mut Cluster, load: &mut Load, old: &Path) -> Result<()> {
     let (new, enable) = (&binary::holdfast()?, ["features", "enable"]);
     load.step(cluster)?;
+    for output in ["table", "json"] {
+        let unfinished = cluster.cli(&["features", "enable", "--output", output])?;
+        unfinished
+            .expect_code(1)?
+            .expect_text("the upgrade is unfinished")?;
+    }
     let attempts = load.attempts(cluster)?;
     roll_coordinators(cluster, load, new)?;
     ensure!(
