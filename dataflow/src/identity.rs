@@ -47,23 +47,57 @@ impl OperatorIdentity {
 /// Gives the operators of one graph their uids, inputs before their consumers.
 #[derive(Debug, Default)]
 pub struct UidGenerator {
-    seen: BTreeMap<String, u32>,
+    seen: BTreeMap<String, usize>,
 }
 
 impl UidGenerator {
     /// The uid of the next operator. It depends on what the operator does and on what comes before it, not on its position in
     /// the script; of equal operators the first comes first.
     pub fn next(&mut self, spec: &OperatorSpec, schema: &Schema, inputs: &[&str]) -> String {
-        let (kind, inputs) = (spec.properties().kind(), inputs.join(","));
-        let text = format!(
-            "{kind}|{}|{}|{inputs}",
-            spec.properties().text(),
-            schema_text(schema)
-        );
-        let ordinal = self.seen.entry(text.clone()).or_insert(0);
-        let digest = Sha256::digest(format!("{text}|{ordinal}").as_bytes());
-        *ordinal += 1;
-        let mut uid = format!("{kind}-");
+        let mut recipe = UidRecipe::first(spec, schema);
+        let seen = self.seen.entry(recipe.text_with(inputs)).or_insert(0);
+        recipe.ordinal = *seen;
+        *seen += 1;
+        recipe.uid(inputs)
+    }
+}
+
+/// All that a uid is made of, except the uids of the operator's inputs.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(crate) struct UidRecipe {
+    kind: &'static str,
+    text: String,
+    /// How many equal operators come before it.
+    ordinal: usize,
+}
+
+impl UidRecipe {
+    fn first(spec: &OperatorSpec, schema: &Schema) -> Self {
+        let kind = spec.properties().kind();
+        Self {
+            kind,
+            text: format!("{kind}|{}|{}", spec.properties().text(), schema_text(schema)),
+            ordinal: 0,
+        }
+    }
+
+    /// The recipe that gives one of `operator_count` operators its uid; `None` if the operator has adopted another.
+    pub(crate) fn of(node: &OperatorNode, inputs: &[&str], operator_count: usize) -> Option<Self> {
+        let first = Self::first(&node.spec, &node.schema);
+        let mut recipes = (0..operator_count).map(|ordinal| Self {
+            ordinal,
+            ..first.clone()
+        });
+        recipes.find(|recipe| recipe.uid(inputs) == node.uid)
+    }
+
+    fn text_with(&self, inputs: &[&str]) -> String {
+        format!("{}|{}", self.text, inputs.join(","))
+    }
+
+    pub(crate) fn uid(&self, inputs: &[&str]) -> String {
+        let digest = Sha256::digest(format!("{}|{}", self.text_with(inputs), self.ordinal).as_bytes());
+        let mut uid = format!("{}-", self.kind);
         for byte in digest.iter().take(6) {
             let _ = write!(uid, "{byte:02x}");
         }

@@ -97,16 +97,22 @@ def unmatched_fault(rule: Rule = rules.UNMATCHED) -> str | None:
 
 
 def block_and_correct(binary: str, job: str) -> None:
-    """A retraction that misses its row must block the job without changing its output, and the named update must correct it."""
+    """A retraction that passes the corrected expression must block the job without changing its output, and the named update must
+    correct it."""
+    if "blocks at the first retraction" not in (problems := json.dumps(cluster.ask("/problems"))) or job not in problems:
+        sys.exit(f"FAILED: no problem names the job that will block: {problems}")
     rules.change_day("d", 1)
     if not cluster.wait(time.monotonic() + STEP_TIMEOUT, lambda: cluster.ask(f"/jobs/{job}").get("standstill")):
         sys.exit(f"FAILED: a retraction that misses its row does not block: {cluster.describe('unmatched', job)}")
-    reason = json.dumps(cluster.ask(f"/jobs/{job}")["standstill"])
-    if not (update := re.search(r"`holdfast (update \S+ FILE.sql [^`]*)`", reason)):
+    standstill = cluster.ask(f"/jobs/{job}")["standstill"]
+    reason = json.dumps(standstill)
+    if not standstill.get("loss"):
+        sys.exit(f"FAILED: the job is not blocked by a loss: {reason}")
+    if not (update := re.search(r"`holdfast (update \S+ FILE [^`]*)`", reason)):
         sys.exit(f"FAILED: the blocked job names no update: {reason}")
     if fault := unmatched_fault():
         sys.exit(f"FAILED: the blocked job has changed its output: {fault}")
-    Path("FILE.sql").write_text(rules.script("unmatched", rules.UNMATCHED))
+    Path("FILE").write_text(rules.script("unmatched", rules.UNMATCHED))
     cluster.run(binary, *update[1].split())
     # The sink keeps its former row, and gets the group without the deleted row.
     corrected = dataclasses.replace(rules.UNMATCHED, rows=lambda given: [(1, 2), (2, 1)])
@@ -145,6 +151,8 @@ def check(binary: str, releases: dict[str, str]) -> None:
     if unmatched:
         block_and_correct(binary, unmatched)
 
+    if "blocks at the first retraction" in (problems := json.dumps(cluster.ask("/problems"))):
+        sys.exit(f"FAILED: a job without a corrected expression over updating rows would block: {problems}")
     # The command refuses an update that would lose state.
     for name, job in load.jobs.items():
         cluster.run(binary, "update", job, f"{name}.sql")

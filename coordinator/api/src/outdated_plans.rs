@@ -1,12 +1,14 @@
-//! Jobs that go without a plan rule, although that rule would change their plans.
+//! Jobs that go without a plan rule that would change their plans, or that will block at a corrected expression.
 
 use super::Api;
 use super::results::collecting;
 use holdfast_common::JobId;
 use holdfast_common::config::Configuration;
 use holdfast_common::features::FEATURE_LEVEL;
-use holdfast_common::plan_rules::{PlanRule, PlanRules};
-use holdfast_dataflow::compatibility::has_other_plan;
+use holdfast_common::plan_rules::{PlanRelease, PlanRule, PlanRules};
+use holdfast_coordinator::leader::operations::current_state;
+use holdfast_dataflow::compatibility::{StateMapping, has_other_plan};
+use holdfast_dataflow::corrected_expressions::corrected_retraction_loss;
 use holdfast_dataflow::graph::JobGraph;
 use holdfast_dataflow::outdated_state::with_retraction_rules;
 use holdfast_machine::state::Job;
@@ -16,10 +18,18 @@ use std::collections::BTreeMap;
 
 pub(super) const PLAN_OUTDATED: &str = "job-plan-outdated";
 
-/// For each job that lacks a rule, its revision and the rules that would change its plan. Problems are polled, and planning is
-/// expensive.
+/// What is outdated in a job's plan.
+#[derive(Clone, Default)]
+struct Findings {
+    /// The missing rules that would change the plan.
+    rules: Vec<PlanRule>,
+    /// An expression over updating rows has been corrected since it computed the job's state.
+    has_corrected_expression: bool,
+}
+
+/// For each job that may have any, its revision and its findings. Problems are polled, and planning is expensive.
 #[derive(Default)]
-pub(super) struct OutdatedPlans(parking_lot::Mutex<BTreeMap<JobId, (u64, Vec<PlanRule>)>>);
+pub(super) struct OutdatedPlans(parking_lot::Mutex<BTreeMap<JobId, (u64, Findings)>>);
 
 /// Whether these rules give a job another plan than its `own`. `None` if that cannot be found out now.
 async fn changes_plan(api: &Api, job: &Job, own: &JobGraph, rules: PlanRules) -> Option<bool> {
@@ -34,13 +44,13 @@ async fn changes_plan(api: &Api, job: &Job, own: &JobGraph, rules: PlanRules) ->
 }
 
 /// The missing rules that would change a job's plan. `None` if that cannot be found out now.
-async fn effective_rules(api: &Api, job: &Job, rules: PlanRules) -> Option<Vec<PlanRule>> {
-    let known = api.outdated_plans.0.lock().get(&job.id).cloned();
-    if let Some((_, effective)) = known.filter(|(revision, _)| *revision == job.revision) {
+async fn effective_rules(api: &Api, job: &Job) -> Option<Vec<PlanRule>> {
+    let rules = PlanRules::of_job(&job.settings);
+    let mut effective = Vec::new();
+    if rules == PlanRules::ALL {
         return Some(effective);
     }
     let own = api.graph(job).await?;
-    let mut effective = Vec::new();
     // A SELECT cannot be updated, and ends with its client.
     if collecting(&own).is_none() && changes_plan(api, job, &own, PlanRules::ALL).await? {
         for rule in rules.missing().collect::<Vec<_>>() {
@@ -53,45 +63,89 @@ async fn effective_rules(api: &Api, job: &Job, rules: PlanRules) -> Option<Vec<P
             effective.extend(rules.missing());
         }
     }
+    Some(effective)
+}
+
+/// See [`Findings::has_corrected_expression`]. `None` if that cannot be found out now.
+async fn has_corrected_expression(api: &Api, job: &Job) -> Option<bool> {
+    let mapping = (job.mapping.as_ref()).and_then(|mapping| StateMapping::decode(&mapping.encoded).ok());
+    let is_carried = mapping.is_some_and(|mapping| !mapping.history.corrected_uids().is_empty());
+    if is_carried || PlanRelease::of_job(&job.settings) >= PlanRelease::V0_4 {
+        return Some(is_carried);
+    }
+    let current = current_state(&api.deps.planner, api.deps.snapshots.as_ref(), job).await;
+    Some(!current.ok()?.0.corrected_uids().is_empty())
+}
+
+/// `None` if they cannot be found out now.
+async fn findings(api: &Api, job: &Job) -> Option<Findings> {
+    let known = api.outdated_plans.0.lock().get(&job.id).cloned();
+    if let Some((_, findings)) = known.filter(|(revision, _)| *revision == job.revision) {
+        return Some(findings);
+    }
+    let findings = Findings {
+        rules: effective_rules(api, job).await?,
+        has_corrected_expression: has_corrected_expression(api, job).await?,
+    };
     let state = api.deps.handle.state();
     let mut plans = api.outdated_plans.0.lock();
     plans.retain(|id, _| state.jobs.contains_key(id));
-    plans.insert(job.id, (job.revision, effective.clone()));
-    Some(effective)
+    plans.insert(job.id, (job.revision, findings.clone()));
+    Some(findings)
+}
+
+fn missing_rules_text(rules: &[PlanRule]) -> String {
+    let described = |rule: &PlanRule| format!("{} ({})", rule.name(), rule.description());
+    let described: Vec<String> = rules.iter().map(described).collect();
+    let is_harmful = |rule: &PlanRule| with_retraction_rules(PlanRules::NONE).has(*rule);
+    let harm = match rules.iter().any(is_harmful) {
+        true => "can have wrong results, because it ",
+        false => "",
+    };
+    format!(
+        "{harm}goes without plan rules that would change its plan: {}",
+        described.join("; ")
+    )
 }
 
 /// The warning about a job's plan, if it runs and needs one.
 pub(super) async fn warning(api: &Api, job: &Job) -> Option<JobWarning> {
-    let rules = PlanRules::of_job(&job.settings);
-    if rules == PlanRules::ALL || job.status.is_terminal() || job.attempts == 0 {
+    let is_current = PlanRules::of_job(&job.settings) == PlanRules::ALL && job.mapping.is_none();
+    if is_current || job.status.is_terminal() || job.attempts == 0 {
         return None;
     }
-    let effective = effective_rules(api, job, rules).await?;
-    if effective.is_empty() {
-        return None;
-    }
-    let described = |rule: &PlanRule| format!("{} ({})", rule.name(), rule.description());
-    let described: Vec<String> = effective.iter().map(described).collect();
-    let is_harmful = |rule: &PlanRule| with_retraction_rules(PlanRules::NONE).has(*rule);
-    let harm = match effective.iter().any(is_harmful) {
-        true => "can have wrong results, because it ",
-        false => "",
+    let findings = findings(api, job).await?;
+    let will_block = findings.has_corrected_expression
+        && !job
+            .accepted_losses
+            .contains(&corrected_retraction_loss(job.id).id());
+    let corrected =
+        "blocks at the first retraction that passes an expression which has been corrected since its release";
+    let faults = match (will_block, findings.rules.as_slice()) {
+        (false, []) => return None,
+        (true, []) => corrected.to_owned(),
+        (false, rules) => missing_rules_text(rules),
+        (true, rules) => format!("{corrected}, and {}", missing_rules_text(rules)),
     };
     let first = match api.deps.handle.state().feature_level < FEATURE_LEVEL {
         true => "finish the upgrade with `holdfast features enable`, then ",
         false => "",
     };
-    Some(JobWarning {
-        kind: PLAN_OUTDATED.to_owned(),
-        message: format!(
-            "job '{}' {harm}goes without plan rules that would change its plan: {}",
-            job.name,
-            described.join("; ")
-        ),
-        advice: format!(
-            "{first}run `holdfast update {} FILE` with its script; a rule that does not fit the state also needs \
-             --reset-state --allow-non-restored-state, and --dry-run shows what becomes of the state",
+    let flags = "--reset-state --allow-non-restored-state";
+    let update = match will_block {
+        true => format!(
+            "run `holdfast update {} FILE {flags}` with its script, which reads its sources again",
             job.id
         ),
+        false => format!(
+            "run `holdfast update {} FILE` with its script; a rule that does not fit the state also needs {flags}, and \
+             --dry-run shows what becomes of the state",
+            job.id
+        ),
+    };
+    Some(JobWarning {
+        kind: PLAN_OUTDATED.to_owned(),
+        message: format!("job '{}' {faults}", job.name),
+        advice: format!("{first}{update}"),
     })
 }

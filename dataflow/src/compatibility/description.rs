@@ -3,6 +3,7 @@
 use super::lineage::TracedPlan;
 use super::values::LineageRules;
 use super::{ColumnType, FunctionCode, TableIdentity, UpdateHistory};
+use crate::corrected_expressions::CorrectionCandidates;
 use crate::graph::JobGraph;
 use crate::identity::OperatorIdentity;
 use crate::operator::AggregateFunction;
@@ -37,6 +38,12 @@ pub struct JobDescription {
     /// [`JobGraph::is_muted`].
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub is_muted: bool,
+    /// Those of [`Self::corrected_uids`] that a restart has found. After an update or a restore, the history has them.
+    #[serde(skip_serializing_if = "BTreeSet::is_empty")]
+    pub corrected: BTreeSet<String>,
+    /// For [`Self::adopt`].
+    #[serde(skip)]
+    pub correction_candidates: CorrectionCandidates,
 }
 
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -266,11 +273,16 @@ impl JobDescription {
         let plan_level = graph.settings.get(options::PLAN_LEVEL.info.key);
         let plan_level = plan_level.and_then(|level| level.parse().ok());
         let rules_of_level = PlanRules::from_stored(plan_level, true, "");
+        let operators: Vec<OperatorDescription> = operators.collect();
+        let uids = Vec::from_iter(operators.iter().map(|operator| operator.uid.clone()));
+        let correction_candidates = CorrectionCandidates::of(graph);
         Self {
+            corrected: correction_candidates.corrected(&uids),
+            correction_candidates,
             plan_level,
             disabled_rules: PlanRules::of_job(&graph.settings).names_missing_from(rules_of_level),
             time_zone: Some(Self::time_zone_of(&graph.settings)),
-            operators: operators.collect(),
+            operators,
             history: UpdateHistory::default(),
             functions: FunctionCode::all(graph),
             is_muted: graph.is_muted(),
@@ -313,18 +325,11 @@ impl JobDescription {
         self.release() < PlanRelease::V0_5 || details.any(|details| details.canonical.is_none())
     }
 
-    /// Whether corrected expressions feed state over updating rows. The previous release would compute retractions with the
-    /// former expressions, and miss the rows that this one has stored.
+    /// The uids of the operators whose segments have [`crate::corrected_expressions`] over updating rows. Such a job cannot be
+    /// rolled back: the previous release would compute retractions with the former expressions.
     #[must_use]
-    pub fn retracts_corrected_values(&self) -> bool {
-        let corrected = self
-            .operators
-            .iter()
-            .filter(|operator| operator.has_former_values);
-        let inputs = corrected
-            .flat_map(|operator| &operator.details)
-            .flat_map(|details| &details.inputs);
-        inputs.flat_map(|input| &input.paths).any(|path| path.changes)
+    pub fn corrected_uids(&self) -> BTreeSet<String> {
+        &self.corrected | &self.history.corrected_uids()
     }
 
     /// Describes the state as a restart would continue it. `restarted` describes this build's plan of the script that has taken
@@ -343,6 +348,7 @@ impl JobDescription {
         *self = Self {
             time_zone: self.time_zone.take().or(restarted.time_zone),
             history: std::mem::take(&mut self.history),
+            corrected: &self.corrected | &restarted.corrected,
             ..restarted
         };
     }
@@ -379,6 +385,7 @@ impl JobDescription {
 
     /// The operators take over other uids, in their order ([`crate::adopt`]).
     pub fn adopt(&mut self, uids: &[String]) {
+        self.corrected = self.correction_candidates.corrected(uids);
         for (operator, uid) in self.operators.iter_mut().zip(uids) {
             operator.has_former_values |= operator.uid != *uid;
             operator.uid.clone_from(uid);

@@ -12,6 +12,8 @@ use std::collections::{BTreeSet, VecDeque};
 
 const NULL_KEYS: &str =
     "its former plan has not stored the rows with a NULL key, so their retractions will be missed";
+const CORRECTED: &str = "the job keeps rows that an expression has computed before its correction, so a retraction that passes \
+                         this expression blocks it until that loss is accepted; --reset-state computes the rows again";
 const NO_KEY: &str = "the join has no key as it is written, so it runs in a single subtask and compares every pair of rows: unless \
                       one side has few rows, give each table an equality with those before it, outside of any OR";
 
@@ -147,6 +149,9 @@ pub(super) fn mark(comparison: &mut Comparison, stored: &JobDescription, planned
             from: missing(from),
             to: missing(to),
         });
+    }
+    if !comparison.mapping.history.corrected_uids().is_empty() {
+        comparison.report.warnings.push(CORRECTED.to_owned());
     }
     mark_rounded_sums(comparison, stored.release(), planned);
     if !from.null_join_keys {

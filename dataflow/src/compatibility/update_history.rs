@@ -5,6 +5,7 @@
 use super::decision::{OperatorDecision, StartState};
 use super::matching::Matcher;
 use super::{ColumnType, StateDescription, TableIdentity};
+use crate::operator::OperatorSpec;
 use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -35,6 +36,9 @@ pub(super) struct OperatorHistory {
     pub has_expired: bool,
     /// Of a source: the [`TableIdentity::locations`] that it has read and no longer reads.
     pub removed_locations: BTreeSet<String>,
+    /// See [`super::JobDescription::corrected_uids`].
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    is_corrected: bool,
 }
 
 impl AddedIn {
@@ -70,6 +74,16 @@ impl UpdateHistory {
     #[must_use]
     pub fn is_empty(&self) -> bool {
         *self == Self::default()
+    }
+
+    /// Those of [`super::JobDescription::corrected_uids`] whose state the updates have kept.
+    #[must_use]
+    pub fn corrected_uids(&self) -> BTreeSet<String> {
+        let corrected = self
+            .operators
+            .iter()
+            .filter(|(_, operator)| operator.is_corrected);
+        corrected.map(|(uid, _)| uid.clone()).collect()
     }
 
     pub(super) fn of_operator(&self, uid: &str) -> OperatorHistory {
@@ -130,6 +144,7 @@ impl Matcher<'_> {
     /// The history with this update.
     pub(super) fn next_history(&self) -> UpdateHistory {
         let update = self.stored.history.next_update();
+        let corrected = self.stored.corrected_uids();
         let mut operators = BTreeMap::new();
         for (index, decision) in &self.decisions {
             let (operator, own) = (self.plan.nodes[*index].operator, &decision.traced.details);
@@ -146,6 +161,15 @@ impl Matcher<'_> {
                 history.removed_locations =
                     &(&earlier.removed_locations | &locations(former)) - &locations(own);
             }
+            // A sink's table keeps its rows in any case, but only a kept origin retracts them.
+            let keeps_rows = match operator.spec {
+                OperatorSpec::Sink(_) => decision
+                    .routes()
+                    .any(|route| self.start_of(route) == StartState::Kept),
+                _ => kept.is_some(),
+            };
+            let former = decision.stored.map(|stored| &self.stored.operators[stored]);
+            history.is_corrected = keeps_rows && former.is_some_and(|former| corrected.contains(&former.uid));
             if history != OperatorHistory::default() {
                 operators.insert(operator.uid.clone(), history);
             }

@@ -854,6 +854,9 @@ pub struct Deploy {
     /// The uids that the plan's operators take over, vertex by vertex; none if they keep their own.
     #[prost(string, repeated, tag = "9")]
     pub operator_uids: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    /// Those of the uids before which a corrected expression reads updating rows (dataflow/src/corrected_expressions.rs).
+    #[prost(string, repeated, tag = "288")]
+    pub corrected_uids: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
     /// The cluster's when the attempt began: the tasks do and store nothing of a later one.
     #[prost(uint32, tag = "15")]
     pub feature_level: u32,
@@ -866,6 +869,9 @@ pub struct Deploy {
     /// The origins of the input records on which earlier attempts have failed.
     #[prost(string, repeated, tag = "120")]
     pub failed_records: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    /// The ids of the losses that the attempt goes past.
+    #[prost(uint64, repeated, tag = "200")]
+    pub accepted_losses: ::prost::alloc::vec::Vec<u64>,
     /// Another script took the restored checkpoint: which state each operator takes, as JSON (dataflow/src/compatibility).
     #[prost(bytes = "bytes", tag = "70")]
     pub state_mapping: ::prost::bytes::Bytes,

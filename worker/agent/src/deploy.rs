@@ -125,7 +125,7 @@ async fn deploy_tasks(work: &DeployWork, job: JobId, attempt: AttemptId) -> Resu
     require_threads(job)?;
     let (services, command) = (&*work.services, &work.command);
     require_feature_level(command.feature_level)?;
-    let graph = plans::replan(
+    let mut graph = plans::replan(
         &services.planner,
         &command.sql,
         &command.config,
@@ -133,6 +133,10 @@ async fn deploy_tasks(work: &DeployWork, job: JobId, attempt: AttemptId) -> Resu
         &command.operator_uids,
     )
     .await?;
+    if !command.corrected_uids.is_empty() {
+        Arc::make_mut(&mut graph)
+            .guard_corrected_expressions(&command.corrected_uids.iter().cloned().collect());
+    }
     let tasks = graph.vertices.iter().map(|vertex| vertex.parallelism as usize);
     work.writer.set_job_tasks(tasks.sum());
     let (slots, my_slots) = slots(command, services.incarnation)?;

@@ -21,7 +21,9 @@ use crate::flow::debloat::Debloating;
 use crate::flow::inbox::Inbox;
 use crate::flow::waker::Waker;
 use crate::memory::AttemptMemory;
-use crate::operators::{AlignmentGroups, Chain, ChainNode, NO_WATERMARK, SubtaskFunctions, operator_label};
+use crate::operators::{
+    AlignmentGroups, Chain, ChainNode, NO_WATERMARK, RetractionGuard, SubtaskFunctions, operator_label,
+};
 use crate::state::StateBackend;
 use crate::state::retained::RetainedState;
 use crate::state::spill::SpillStoreFactory;
@@ -315,11 +317,13 @@ impl TaskBuilder<'_> {
             OperatorSpec::Source(spec) => Some((spec, node)),
             _ => None,
         });
+        let guard = |node| RetractionGuard::of(node, deployment.job, &cell.counters.warnings);
         let head = match source {
             Some((spec, node)) => {
                 let mut head = self
                     .source(vertex, spec, &node.uid, subtask, state, &rejections)
-                    .map_err(|e| e.at_operator(&node.name))?;
+                    .map_err(|e| e.at_operator(&node.name))?
+                    .with_retraction_guard(guard(node));
                 if state.is_some_and(|state| state.has_ended) {
                     head.end();
                 }
@@ -360,6 +364,7 @@ impl TaskBuilder<'_> {
                 uid: node.uid.clone(),
                 label: operator_label(&node.name, &node.lines),
                 operator,
+                guard: guard(node),
                 history: inherited.history.encode(),
                 watermark,
                 event_time: node.spec.semantics().event_time,

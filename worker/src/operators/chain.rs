@@ -4,7 +4,7 @@
 
 use super::{
     Collector, END_WATERMARK, Operator, OperatorError, OperatorPoll, OperatorSnapshot, Recipients,
-    SnapshotError, TaskNotice,
+    RetractionGuard, SnapshotError, TaskNotice,
 };
 use crate::flow::meter::{Meters, Stopwatch};
 use holdfast_common::CheckpointId;
@@ -20,6 +20,7 @@ pub struct ChainNode {
     /// How errors name it: see [`super::operator_label`].
     pub label: String,
     pub operator: Box<dyn Operator>,
+    pub guard: RetractionGuard,
     /// Its [`holdfast_dataflow::compatibility::StateHistory`], as every checkpoint has it.
     pub history: Vec<u8>,
     /// What `CURRENT_WATERMARK` returns in its expressions.
@@ -96,7 +97,8 @@ impl Downstream<'_> {
                     watch: &mut *self.watch,
                     last: &mut *self.last,
                 };
-                let done = node.operator.on_rows(input, rows, &mut out);
+                let done =
+                    (node.guard.check(&rows)).and_then(|()| node.operator.on_rows(input, rows, &mut out));
                 self.watch.switch(caller);
                 done.map_err(|e| e.in_operator(&node.label))
             }

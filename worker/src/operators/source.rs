@@ -8,7 +8,7 @@ use super::watermark::SplitWatermarks;
 use super::watermark_alignment::AlignedSubtask;
 use super::watermark_holder::{EventTimeSlot, HolderTracker, SourceClock};
 use super::window::WindowEnds;
-use super::{Calc, CutGuard, FailedRows, NO_WATERMARK, OperatorError};
+use super::{Calc, CutGuard, FailedRows, NO_WATERMARK, OperatorError, RetractionGuard};
 use holdfast_common::clock::millis;
 
 use crate::state::splits::{CapturedSplits, SplitLayers};
@@ -59,6 +59,7 @@ pub struct SourceHead {
     holder: HolderTracker,
     alignment: Option<AlignedSubtask>,
     cut: Option<CutGuard>,
+    retraction_guard: RetractionGuard,
     window_ends: WindowEnds,
     /// Watermarks of a restore by split, for splits that the reader has not listed yet.
     restored: BTreeMap<String, i64>,
@@ -125,6 +126,7 @@ impl SourceHead {
             holder: HolderTracker::default(),
             alignment: None,
             cut: None,
+            retraction_guard: RetractionGuard::default(),
             window_ends: timing.window_ends.at_interval(timing.watermark_interval),
             restored: restored
                 .iter()
@@ -190,6 +192,13 @@ impl SourceHead {
     #[must_use]
     pub fn guarded_by(mut self, cut: Option<CutGuard>) -> Self {
         self.cut = cut;
+        self
+    }
+
+    /// Inspects the reader's rows before their columns are computed.
+    #[must_use]
+    pub fn with_retraction_guard(mut self, guard: RetractionGuard) -> Self {
+        self.retraction_guard = guard;
         self
     }
 
@@ -301,6 +310,7 @@ impl SourceHead {
     }
 
     fn on_rows(&mut self, split: usize, rows: RowBatch) -> Result<SourceStep, OperatorError> {
+        self.retraction_guard.check(&rows)?;
         if std::mem::take(&mut self.idle) {
             self.held.push_back(SourceStep::Watermark(self.emitted_ms));
         }

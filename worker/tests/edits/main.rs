@@ -2,10 +2,10 @@
 #![allow(clippy::unwrap_used)]
 
 mod aggregates;
+mod corrected_expressions;
 mod event_time;
 mod expiry;
 mod harmless;
-mod corrected_expressions;
 mod later_keys;
 mod losses;
 mod patterns;

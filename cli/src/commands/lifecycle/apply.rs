@@ -9,7 +9,7 @@ use crate::client::submit::{setting_of, settings_query, with_state_flags};
 use crate::client::{catalog, connect, operation};
 use crate::error::CliError;
 use crate::output::console::{print, print_json};
-use crate::output::state_report;
+use crate::output::{printable, state_report};
 use holdfast_common::config::options::{JOB_NAME, RECOVERY_ALLOWS_LOSS};
 use holdfast_common::limits::LAST_JOBS_MAX;
 use holdfast_local::exit::Exit;
@@ -205,6 +205,9 @@ async fn plan(
     let mut change = match named(&job.name, known).map_err(CliError::invalid)? {
         Some(last) => {
             let preview = update::preview(client, &last.jid, job.sql, query).await?;
+            for warning in preview.warnings_if_unchanged() {
+                notify!("warning: job '{}': {}", job.name, printable(warning));
+            }
             JobUpdate::planned(Some(last.jid.clone()), preview, flags)
         }
         None => {

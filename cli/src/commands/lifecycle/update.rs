@@ -35,6 +35,14 @@ pub(super) struct UpdatePreview {
     pub ended: Option<Resumption>,
 }
 
+impl UpdatePreview {
+    /// An unchanged job gets no report, but its warnings name what the job's plan still goes without.
+    pub(super) fn warnings_if_unchanged(&self) -> &[String] {
+        let state = self.state.as_ref().filter(|_| self.unchanged);
+        state.map_or(&[], |state| &state.warnings)
+    }
+}
+
 /// The ended job whose place a new one takes.
 #[derive(Debug, Serialize)]
 pub(super) struct Predecessor {
@@ -267,9 +275,7 @@ pub async fn update(args: &UpdateArgs) -> Result<Exit, CliError> {
     let job = resolve(&client, &args.job.id).await?;
     let previewed = preview(&client, &job, &new.sql, &query).await;
     let previewed = previewed.map_err(|failure| script.locate(failure))?;
-    // They name the plan rules that the job still goes without.
-    let unchanged = previewed.state.as_ref().filter(|_| previewed.unchanged);
-    for warning in unchanged.iter().flat_map(|state| &state.warnings) {
+    for warning in previewed.warnings_if_unchanged() {
         notify!("warning: {}", printable(warning));
     }
     let mut change = JobUpdate::planned(Some(job.clone()), previewed, &args.flags);

@@ -262,7 +262,14 @@ pub(super) async fn explain(
     if job.status.is_terminal() {
         return explain_resumption(&api, &job, asked, script).await.map(Json);
     }
-    let draft = draft(&api, &job, &asked, script, None).await?;
+    let mut draft = draft(&api, &job, &asked, script, None).await?;
+    // The report names only the rules that the cluster can store.
+    if draft.is_unchanged
+        && api.deps.handle.state().feature_level < holdfast_common::features::FEATURE_LEVEL
+        && let Some(outdated) = crate::outdated_plans::warning(&api, &job).await
+    {
+        (draft.report.warnings).push(format!("{}; {}", outdated.message, outdated.advice));
+    }
     let refusal = refusal(&draft.report, &draft.planned.graph);
     Ok(Json(
         json!({ "unchanged": draft.is_unchanged, "state": draft.report, "refusal": refusal }),

@@ -43,7 +43,7 @@ pub(super) fn write_manifest(ctx: &mut Ctx<'_>) -> Result<(), ManifestWriteError
         state_signatures: vertex.state_signatures(),
     });
     // After a rollback, the previous release must refuse state that it would continue with wrong results.
-    let level = match shape.description.retracts_corrected_values() {
+    let level = match ctx.shared.plans.retracts_corrected_values() {
         true => FEATURE_LEVEL,
         false => ctx.state.feature_level,
     };

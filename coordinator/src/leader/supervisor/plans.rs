@@ -49,6 +49,7 @@ struct EncodedDescription {
     fingerprint: String,
     mapping: Option<EncodedStateMapping>,
     bytes: Bytes,
+    retracts_corrected_values: bool,
 }
 
 impl Plans {
@@ -108,14 +109,21 @@ impl Plans {
         {
             return known.bytes.clone();
         }
-        let bytes = Bytes::from(shape.description_in(job).encode());
+        let description = shape.description_in(job);
+        let bytes = Bytes::from(description.encode());
         self.description = Some(EncodedDescription {
             attempt,
             fingerprint: shape.fingerprint.clone(),
             mapping: job.mapping.clone(),
             bytes: bytes.clone(),
+            retracts_corrected_values: !description.corrected_uids().is_empty(),
         });
         bytes
+    }
+
+    /// Whether the last [`Self::encoded_description`] has a corrected expression over updating rows.
+    pub(super) fn retracts_corrected_values(&self) -> bool {
+        (self.description.as_ref()).is_some_and(|known| known.retracts_corrected_values)
     }
 
     pub(super) fn task_name(&self, task: TaskKey) -> String {

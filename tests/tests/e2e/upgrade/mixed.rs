@@ -209,18 +209,25 @@ fn a_rollback_refuses_state_whose_retractions_the_last_release_would_miss() -> R
     let (last, new) = (released(LAST_RELEASE)?, binary::holdfast()?);
     let options = cluster_of(UNCUT_BYTES_RELEASE, 1, 1)?;
     with_cluster("upgrade-corrected-keys", options, |cluster| {
-        let job = cluster.submit_running(
-            "SET 'parallelism.default' = '1';
+        // No random word comes twice, so no retraction blocks the job.
+        let sql = "SET 'parallelism.default' = '1';
              SET 'execution.checkpointing.interval' = '200 ms';
              CREATE TABLE words (word STRING) WITH ('connector' = 'datagen', 'rows-per-second' = '20');
              CREATE TABLE sizes (n BIGINT, prefixes BIGINT) WITH ('connector' = 'blackhole');
-             INSERT INTO sizes SELECT n, COUNT(*)
-             FROM (SELECT COUNT(*) AS n FROM words GROUP BY CAST(ENCODE(word, 'UTF-8') AS VARBINARY(1))) GROUP BY n;",
-        )?;
+             INSERT INTO sizes SELECT MAX(n), COUNT(*)
+             FROM (SELECT word, COUNT(*) AS n FROM words GROUP BY word) GROUP BY CAST(ENCODE(word, 'UTF-8') AS VARBINARY(1));";
+        let job = cluster.submit_running(sql)?;
         cluster.wait_checkpoints(&job, 1)?;
         replace_all(cluster, &new)?;
         cluster.wait_state(&job, "RUNNING", LATER)?;
         cluster.wait_checkpoints(&job, 2)?;
+        // An update gives the operators today's uids, so only its history shows the correction.
+        std::fs::write(cluster.home().join("sizes.sql"), sql.replace("200 ms", "250 ms"))?;
+        let updated = cluster.cli(&["update", &job.0, "sizes.sql"])?;
+        updated.expect_code(0)?.expect_text("before its correction")?;
+        cluster.wait_checkpoints(&job, 2)?;
+        let problems = cluster.rest().get("/v1/problems", SOON)?.to_string();
+        ensure!(problems.contains("blocks at the first retraction"), "{problems}");
         replace_all(cluster, &last)?;
         wait::until_true("the last release to refuse the checkpoint", LATER, || {
             Ok(cluster

@@ -236,6 +236,7 @@ fn send_deploy(ctx: &mut Ctx<'_>, attempt: &Attempt, worker: Incarnation) {
         slots: slots.collect(),
         restore: restored.and_then(|id| job.checkpoints.get(&id)).map(restore_of),
         operator_uids: shape.uids(),
+        corrected_uids: shape.description_in(job).corrected_uids().into_iter().collect(),
         feature_level: ctx.state.feature_level_of(attempt.id),
         skipped: skipped(job, attempt),
         state_mapping: restored.and_then(|id| state_mapping(job, id)).unwrap_or_default(),
