@@ -10,7 +10,7 @@ pub struct Proposal {
     pub epoch: u64,
     #[prost(
         oneof = "proposal::Command",
-        tags = "10, 11, 12, 13, 14, 15, 16, 17, 18, 19, 20, 21, 22, 23, 24, 25, 26, 27, 28, 29, 30, 40, 60, 61, 70, 71, 72, 80, 81, 90, 91, 100, 110, 111, 120, 135, 140, 180, 181, 182, 183, 184, 185"
+        tags = "10, 11, 12, 13, 14, 15, 16, 17, 18, 19, 20, 21, 22, 23, 24, 25, 26, 27, 28, 29, 30, 40, 60, 61, 70, 71, 72, 80, 81, 90, 91, 100, 110, 111, 120, 135, 140, 180, 181, 182, 183, 184, 185, 200"
     )]
     pub command: ::core::option::Option<proposal::Command>,
 }
@@ -109,6 +109,9 @@ pub mod proposal {
         DiscardCheckpointsOfJob(::prost::bytes::Bytes),
         #[prost(message, tag = "185")]
         SettleCommit(super::SettleCommit),
+        /// From feature level 6 on.
+        #[prost(message, tag = "200")]
+        AcceptLoss(super::AcceptLoss),
     }
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
@@ -548,6 +551,24 @@ pub struct AttemptFailed {
     /// With FAILURE_CAUSE_OUT_OF_MEMORY: the memory that each slot of the next attempt needs.
     #[prost(uint64, tag = "45")]
     pub slot_bytes: u64,
+    /// With FAILURE_CAUSE_LOSS.
+    #[prost(uint64, tag = "200")]
+    pub loss: u64,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct AcceptLoss {
+    #[prost(bytes = "bytes", tag = "1")]
+    pub job: ::prost::bytes::Bytes,
+    #[prost(uint64, tag = "2")]
+    pub loss: u64,
+}
+/// The loss that blocks a job.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct BlockingLoss {
+    #[prost(uint64, tag = "1")]
+    pub id: u64,
+    #[prost(message, optional, tag = "2")]
+    pub failure: ::core::option::Option<Failure>,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct ReserveCheckpoints {
@@ -1258,6 +1279,11 @@ pub struct Job {
     pub owes_last_commit: bool,
     #[prost(message, optional, tag = "183")]
     pub abandoned_commit: ::core::option::Option<AbandonedCommit>,
+    /// From feature level 6 on, as the next.
+    #[prost(message, optional, tag = "200")]
+    pub blocking_loss: ::core::option::Option<BlockingLoss>,
+    #[prost(uint64, repeated, tag = "201")]
+    pub accepted_losses: ::prost::alloc::vec::Vec<u64>,
 }
 /// Why a job waits for workers with more memory.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
@@ -1444,6 +1470,8 @@ pub enum FailureCause {
     WorkerDied = 46,
     /// The same, at its memory limit, with this job as its largest or only one.
     WorkerDiedFull = 47,
+    /// A table would be wrong if the job went on. From feature level 6 on.
+    Loss = 200,
 }
 impl FailureCause {
     /// String value of the enum field names used in the ProtoBuf definition.
@@ -1458,6 +1486,7 @@ impl FailureCause {
             Self::OutOfMemory => "FAILURE_CAUSE_OUT_OF_MEMORY",
             Self::WorkerDied => "FAILURE_CAUSE_WORKER_DIED",
             Self::WorkerDiedFull => "FAILURE_CAUSE_WORKER_DIED_FULL",
+            Self::Loss => "FAILURE_CAUSE_LOSS",
         }
     }
     /// Creates an enum from field names used in the ProtoBuf definition.
@@ -1469,6 +1498,7 @@ impl FailureCause {
             "FAILURE_CAUSE_OUT_OF_MEMORY" => Some(Self::OutOfMemory),
             "FAILURE_CAUSE_WORKER_DIED" => Some(Self::WorkerDied),
             "FAILURE_CAUSE_WORKER_DIED_FULL" => Some(Self::WorkerDiedFull),
+            "FAILURE_CAUSE_LOSS" => Some(Self::Loss),
             _ => None,
         }
     }
