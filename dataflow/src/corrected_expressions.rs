@@ -144,7 +144,7 @@ impl<'a> FlatPlan<'a> {
 }
 
 #[derive(Debug, Clone, PartialEq, Eq)]
-struct Candidate {
+struct CorrectionCandidate {
     uid: String,
     /// `None` if the uid is not the planned one.
     recipe: Option<UidRecipe>,
@@ -158,7 +158,7 @@ struct Candidate {
 
 /// The segments of a plan that may have a corrected expression over updating rows. A job of release 0.4.0 or later has none.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub struct CorrectionCandidates(Vec<Candidate>);
+pub struct CorrectionCandidates(Vec<CorrectionCandidate>);
 
 impl CorrectionCandidates {
     #[must_use]
@@ -179,7 +179,7 @@ impl CorrectionCandidates {
                     .iter()
                     .map(|input| plan.0[*input].node.uid.as_str()),
             );
-            Candidate {
+            CorrectionCandidate {
                 uid: operator.node.uid.clone(),
                 recipe: UidRecipe::of(operator.node, &inputs, plan.0.len()),
                 inputs: operator.inputs.clone(),
@@ -189,7 +189,7 @@ impl CorrectionCandidates {
                     && could_miss(index, &|call| call.hidden_precision.is_some()),
             }
         };
-        let candidates: Vec<Candidate> = plan.0.iter().enumerate().map(candidate).collect();
+        let candidates: Vec<CorrectionCandidate> = plan.0.iter().enumerate().map(candidate).collect();
         match candidates.iter().any(|candidate| candidate.is_exposed) {
             true => Self(candidates),
             false => Self::default(),

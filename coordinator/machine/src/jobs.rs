@@ -421,7 +421,7 @@ fn count_failure(job: &mut Job, counts: FailureCounting, now_ms: UnixMillis) {
     }
 }
 
-/// Begins or ends the block by a permanent error or a loss. True if the failure only confirms the block, and so needs no exception.
+/// Begins or ends the block by a permanent error or a loss. True if the failure only confirms it, and so needs no exception.
 fn update_permanent_error(job: &mut Job, failure: &JobFailure, cause: FailureCause) -> bool {
     match cause {
         FailureCause::Other | FailureCause::OutOfMemory { .. } | FailureCause::WorkerDied { .. } => {}
