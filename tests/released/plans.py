@@ -96,11 +96,17 @@ def unmatched_fault(rule: Rule = rules.UNMATCHED) -> str | None:
     return rules.fault(rule, rules.Input(), cluster.committed("out/unmatched"))
 
 
+def will_block() -> dict[str, str]:
+    """By job, the problems that announce a block at a corrected expression."""
+    problems = cluster.ask("/problems")["problems"]
+    return {problem["jid"]: problem["what"] for problem in problems if "blocks at the first retraction" in problem["what"]}
+
+
 def block_and_correct(binary: str, job: str) -> None:
     """A retraction that passes the corrected expression must block the job without changing its output, and the named update must
     correct it."""
-    if "blocks at the first retraction" not in (problems := json.dumps(cluster.ask("/problems"))) or job not in problems:
-        sys.exit(f"FAILED: no problem names the job that will block: {problems}")
+    if not cluster.wait(time.monotonic() + STEP_TIMEOUT, lambda: job in will_block()):
+        sys.exit(f"FAILED: no problem names the job that will block: {cluster.ask('/problems')}")
     rules.change_day("d", 1)
     if not cluster.wait(time.monotonic() + STEP_TIMEOUT, lambda: cluster.ask(f"/jobs/{job}").get("standstill")):
         sys.exit(f"FAILED: a retraction that misses its row does not block: {cluster.describe('unmatched', job)}")
@@ -151,8 +157,8 @@ def check(binary: str, releases: dict[str, str]) -> None:
     if unmatched:
         block_and_correct(binary, unmatched)
 
-    if "blocks at the first retraction" in (problems := json.dumps(cluster.ask("/problems"))):
-        sys.exit(f"FAILED: a job without a corrected expression over updating rows would block: {problems}")
+    if named := will_block():
+        sys.exit(f"FAILED: jobs without a corrected expression over updating rows would block: {named}")
     # The command refuses an update that would lose state.
     for name, job in load.jobs.items():
         cluster.run(binary, "update", job, f"{name}.sql")

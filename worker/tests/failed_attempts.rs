@@ -1,6 +1,7 @@
 //! A keyed sink without transactions has, after any failures, the table that it would have had without them.
 #![allow(clippy::unwrap_used)]
 
+use holdfast_common::loss::LossId;
 use holdfast_dataflow::guarantee::SinkGuarantee::{
     self, AtLeastOnce, Held, Overwritten, Transactional, Unprotected,
 };
@@ -218,13 +219,18 @@ fn an_update_writes_the_changes_that_the_former_script_held() {
         (edited("k INT, renamed BIGINT", "k, v"), "+I 1 5", 0),
         (edited("k INT, added INT, v BIGINT", "k, v, v"), "+I 1 null 5", 1),
     ];
-    for (script, expected, warnings) in cases {
+    for (script, expected, losses) in cases {
         let mut job = stopped_before_release(FILTERED, "1 5");
         job.update(&script, false).unwrap();
+        if losses > 0 {
+            let refusal = job.start(2, HASHMAP).unwrap_err().to_string();
+            assert!(refusal.contains("NULL in the column 'added'"), "{refusal}");
+            job.accepted_losses.extend(LossId::named_in(&refusal));
+        }
         job.start(2, HASHMAP).unwrap();
         job.rest().unwrap();
         assert_eq!(job.tables.take_written(), [expected], "{script}");
-        assert_eq!(job.warnings().len(), warnings, "{script}");
+        assert_eq!(job.warnings().len(), losses, "{script}");
     }
 }
 

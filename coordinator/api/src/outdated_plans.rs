@@ -8,23 +8,27 @@ use holdfast_common::features::FEATURE_LEVEL;
 use holdfast_common::plan_rules::{PlanRelease, PlanRule, PlanRules};
 use holdfast_coordinator::leader::operations::current_state;
 use holdfast_dataflow::compatibility::{StateMapping, has_other_plan};
-use holdfast_dataflow::corrected_expressions::corrected_retraction_loss;
+use holdfast_dataflow::corrected_expressions::{CorrectionCandidates, corrected_retraction_loss};
 use holdfast_dataflow::graph::JobGraph;
 use holdfast_dataflow::outdated_state::with_retraction_rules;
 use holdfast_machine::state::Job;
 use holdfast_plan_cache::PlannerError;
 use holdfast_rest::model::JobWarning;
 use std::collections::BTreeMap;
+use std::time::Duration;
 
 pub(super) const PLAN_OUTDATED: &str = "job-plan-outdated";
+/// The list of problems must not wait for an outage of snapshot storage. The next poll tries again.
+const MANIFEST_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// What is outdated in a job's plan.
 #[derive(Clone, Default)]
 struct Findings {
     /// The missing rules that would change the plan.
     rules: Vec<PlanRule>,
-    /// An expression over updating rows has been corrected since it computed the job's state.
-    has_corrected_expression: bool,
+    /// Whether an expression over updating rows has been corrected since it computed the job's state. `None` until the job's
+    /// checkpoint has been read.
+    has_corrected_expression: Option<bool>,
 }
 
 /// For each job that may have any, its revision and its findings. Problems are polled, and planning is expensive.
@@ -73,19 +77,32 @@ async fn has_corrected_expression(api: &Api, job: &Job) -> Option<bool> {
     if is_carried || PlanRelease::of_job(&job.settings) >= PlanRelease::V0_4 {
         return Some(is_carried);
     }
-    let current = current_state(&api.deps.planner, api.deps.snapshots.as_ref(), job).await;
-    Some(!current.ok()?.0.corrected_uids().is_empty())
+    let own = api.graph(job).await?;
+    if CorrectionCandidates::of(&own) == CorrectionCandidates::default() {
+        return Some(false);
+    }
+    // Planning takes time, in which the job may have completed a checkpoint and deleted the one before.
+    let state = api.deps.handle.state();
+    let job = state
+        .jobs
+        .get(&job.id)
+        .filter(|current| current.revision == job.revision)?;
+    let current = current_state(&api.deps.planner, api.deps.snapshots.as_ref(), job);
+    let (description, _) = tokio::time::timeout(MANIFEST_TIMEOUT, current).await.ok()?.ok()?;
+    Some(!description.corrected_uids().is_empty())
 }
 
 /// `None` if they cannot be found out now.
 async fn findings(api: &Api, job: &Job) -> Option<Findings> {
     let known = api.outdated_plans.0.lock().get(&job.id).cloned();
-    if let Some((_, findings)) = known.filter(|(revision, _)| *revision == job.revision) {
-        return Some(findings);
-    }
+    let rules = match known.filter(|(revision, _)| *revision == job.revision) {
+        Some((_, findings)) if findings.has_corrected_expression.is_some() => return Some(findings),
+        Some((_, findings)) => findings.rules,
+        None => effective_rules(api, job).await?,
+    };
     let findings = Findings {
-        rules: effective_rules(api, job).await?,
-        has_corrected_expression: has_corrected_expression(api, job).await?,
+        rules,
+        has_corrected_expression: has_corrected_expression(api, job).await,
     };
     let state = api.deps.handle.state();
     let mut plans = api.outdated_plans.0.lock();
@@ -115,7 +132,7 @@ pub(super) async fn warning(api: &Api, job: &Job) -> Option<JobWarning> {
         return None;
     }
     let findings = findings(api, job).await?;
-    let will_block = findings.has_corrected_expression
+    let will_block = findings.has_corrected_expression == Some(true)
         && !job
             .accepted_losses
             .contains(&corrected_retraction_loss(job.id).id());

@@ -343,14 +343,12 @@ impl JobStatus {
 }
 
 impl Job {
-    /// Attempts after the first, except for those of updates and rescales. As in Flink, the restart that waits for the acceptance
-    /// of a loss counts already.
+    /// Attempts after the first, except for those of updates and rescales.
     #[must_use]
     pub fn restarts(&self) -> u32 {
         self.attempts
             .saturating_sub(1)
             .saturating_sub(self.planned_attempts)
-            .saturating_add(u32::from(self.blocked.loss().is_some()))
     }
 
     /// Whether an attempt has failed with this very message, as far as the job remembers.

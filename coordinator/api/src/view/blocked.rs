@@ -5,7 +5,7 @@ use super::ClusterSnapshot;
 use holdfast_common::loss::LossId;
 use holdfast_common::memory::format_bytes;
 use holdfast_machine::blocked::BlockReason;
-use holdfast_machine::state::{Job, JobStatus};
+use holdfast_machine::state::{Job, JobFailure, JobStatus};
 use holdfast_rest::model::BlockedInfo;
 
 const DRY_RUN_ADVICE: &str = "it keeps its checkpoint, writes nothing, and resumes automatically if the error goes away. If the \
@@ -64,6 +64,13 @@ pub fn blocked(cluster_snapshot: ClusterSnapshot<'_>, job: &Job) -> Option<Block
         }),
     });
     logged.or_else(|| blocked_row(cluster_snapshot, job))
+}
+
+/// The restarts that REST shows. As in Flink, the one that waits for the acceptance of a loss counts already.
+pub(super) fn restarts(job: &Job) -> u32 {
+    let of_attempt = |failure: &&JobFailure| failure.attempt_number == job.attempts;
+    let mut failures = job.exceptions.iter().filter(of_attempt);
+    job.restarts() + u32::from(failures.any(|failure| LossId::named_in(&failure.message).is_some()))
 }
 
 /// The oldest rejected row that a sink of the current attempt holds.

@@ -89,7 +89,7 @@ pub fn summary(cluster_snapshot: ClusterSnapshot<'_>, job: &Job, graph: Option<&
         tasks: counts,
         pending_operators: 0,
         attempt: job.attempt.as_ref().map_or(0, |a| a.number),
-        restarts: job.restarts(),
+        restarts: super::blocked::restarts(job),
         query: graph.and_then(collecting).is_some() || job.summary.is_some_and(|ended| ended.is_query),
     }
 }
@@ -176,7 +176,7 @@ pub fn details(cluster_snapshot: ClusterSnapshot<'_>, job: &Job, graph: Option<&
         pending_operators: 0,
         attempt: job.attempt.as_ref().map_or(0, |a| a.number),
         attempt_id: job.attempt.as_ref().map(|a| a.id.0),
-        restarts: job.restarts(),
+        restarts: super::blocked::restarts(job),
         restored_checkpoint: job.attempt.as_ref().and_then(|a| a.restored).map(|c| c.0),
         parallelism: job.parallelism,
         records_in: totals.records_in,

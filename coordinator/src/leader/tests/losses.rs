@@ -49,7 +49,6 @@ fn each_loss_blocks_under_any_leader_and_strategy_until_it_is_accepted() {
             harness.advance(20_000);
             assert_eq!(harness.status(), JobStatus::Restarting);
             assert_eq!(harness.job().attempts, attempts);
-            assert_eq!(harness.job().restarts(), attempts);
 
             let other = LossId::of("kind", "another");
             let response = harness.apply(Command::AcceptLoss {
