@@ -109,11 +109,9 @@ impl SnapshotHistory {
             Some(First) if self.phase != SnapshotPhase::Unread => {
                 Some(SnapshotEvent::Repeated { is_first_row: true })
             }
-            // The only row of a table is marked as its last.
-            Some(part @ (Further | Last)) if is_after && !self.has_several_tables => {
-                Some(SnapshotEvent::Repeated {
-                    is_first_row: part == Last,
-                })
+            // A lone last row is a table's only row, or a record that was sent twice. A sweep would then delete all others.
+            Some(Further | Last) if is_after && !self.has_several_tables => {
+                Some(SnapshotEvent::Repeated { is_first_row: false })
             }
             None | Some(Unmarked) if self.is_sweeping => Some(SnapshotEvent::Interrupted),
             Some(Unmarked) if is_after => Some(SnapshotEvent::Overlaps),
@@ -152,7 +150,9 @@ impl SnapshotHistory {
             .map_or(0, |events| events.tables().len());
         self.has_several_tables |= named_tables > 1;
         let is_whole = event == SnapshotEvent::Repeated { is_first_row: true };
-        if is_whole && may_sweep && named_tables == 1 && !self.has_several_tables {
+        // Only an earlier snapshot shows that state has no rows of another table, which a sweep would delete.
+        let is_only_table = named_tables == 1 && self.table.is_some() && !self.has_several_tables;
+        if is_whole && may_sweep && is_only_table {
             return Ok(SnapshotStep::BeginSweep);
         }
         if event == SnapshotEvent::Overlaps && !reading.trusts_retractions {

@@ -7,6 +7,7 @@ use super::ops::ops;
 use crate::history::{Checker, Event, Finding, Verdict};
 use crate::model::changelog::Multiset;
 use crate::model::queries::{Query, Tables};
+use holdfast_common::loss::LossId;
 use serde::Deserialize;
 use std::collections::BTreeSet;
 
@@ -48,6 +49,11 @@ impl BatchResult {
         }
         case.add(CHANGES, result.number("changes").unwrap_or(0));
         case.add(RESTORES, restores(history, result.text("job")));
+        let is_loss = |reason: &&str| LossId::named_in(reason).is_some();
+        if let Some(loss) = result.error.as_deref().filter(is_loss) {
+            case.violation(format!("a loss has blocked the job: {loss}"));
+            return Ok(());
+        }
         if field(result, "drained") != Some(true) {
             return Err("the job did not reach the end of its input");
         }

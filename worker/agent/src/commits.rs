@@ -211,10 +211,8 @@ async fn conclude_replaced(
     let job = scope.job;
     let sinks = graph.sinks().filter_map(|(_, table)| registry.sink(table).ok());
     let locations: Vec<Option<String>> = sinks.map(|sink| sink.properties().location).collect();
-    let loss = LossId::of(
-        ROWS_LEFT_HIDDEN,
-        &scope.checkpoint.unwrap_or_default().to_string(),
-    );
+    // The job goes on after the rollback, so the repeated update has another checkpoint.
+    let loss = LossId::of(ROWS_LEFT_HIDDEN, &replaced.fingerprint());
     let mut failures = Vec::new();
     for (_, table) in replaced.sinks() {
         if graph

@@ -109,6 +109,7 @@ impl TextFileReader {
         self.block_at_removed_unread(&free)?;
         self.restored_unread = Vec::new();
         free.retain(|_, found| !found.path.is_being_written());
+        self.splits.iter_mut().for_each(FileSplit::check_writer);
         let (mut lost, mut unread) = (Vec::new(), Vec::new());
         let splits = self.splits.iter().enumerate();
         for (index, split) in splits.filter(|(_, split)| !split.is_dropped) {
@@ -368,7 +369,7 @@ impl TextFileReader {
             split.has_pausing_writer = true;
         }
         // Some writers begin each record with the line end of the one before.
-        split.has_pausing_writer |= has_grown && !is_mid_line;
+        split.has_pausing_writer |= has_grown && !is_mid_line && !split.was_opened_as(found.stat);
         if is_mid_line && split.position.mid_line {
             return Ok(());
         }

@@ -232,6 +232,21 @@ impl FileSplit {
                 .is_some_and(|stat| stat.size > self.position.offset)
     }
 
+    /// Whether a monitored file is the same as when it was last opened.
+    pub(super) fn was_opened_as(&self, stat: FileStat) -> bool {
+        self.seen.is_some_and(|(seen, _)| seen == stat)
+    }
+
+    /// Lets a scan continue the split once the writer of its unfinished line has finished. A close or a rename changes neither
+    /// the file's size nor its modification time.
+    pub(super) fn check_writer(&mut self) {
+        let waits_for_writer =
+            self.has_unfinished_line() && !self.has_finished_writer && !self.has_pausing_writer;
+        if waits_for_writer && WriterState::of(&self.path).has_finished() {
+            self.with_unfinished_line = None;
+        }
+    }
+
     /// Whether an interval has passed since the file was opened, so that opening it again can show that it is at its end.
     pub(super) fn may_have_settled(&self, now_ms: u64, interval: Duration) -> bool {
         let is_old =

@@ -220,7 +220,7 @@ fn a_repeated_snapshot_is_swept_or_blocks_the_job() {
             "2 Begin 3 4 5 End 6",
         ),
         (Normalized, "first first last", "", "Begin 2 Begin 3 4 End"),
-        (Normalized, "last", "", "Begin 2 End"),
+        (Normalized, "last", "offset 2 begins", "2"),
         (Normalized, "incremental change incremental", "", "2 3 4"),
         (Normalized, "first@other last@other", "", "2 3"),
         (Normalized, "change@other first last", "offset 3 begins", "2 3 4"),

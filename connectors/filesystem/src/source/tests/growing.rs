@@ -297,6 +297,19 @@ fn half_a_line_waits_for_as_long_as_its_writer_has_the_file_open() {
 }
 
 #[test]
+fn a_last_line_that_has_waited_is_read_when_its_writer_closes_the_file() {
+    for (before, rows) in [("1,x\n", vec![1]), ("", vec![])] {
+        let log = Log::new(before);
+        let mut writer = std::fs::File::options().append(true).open(&log.path).unwrap();
+        writer.write_all(b"2,x").unwrap();
+        let mut reader = log.open(&[]);
+        assert_eq!(log.read(&mut *reader, 200).0, rows);
+        drop(writer);
+        assert_eq!(log.read(&mut *reader, 3).0, [2]);
+    }
+}
+
+#[test]
 fn a_restart_remembers_that_a_file_has_grown_after_a_pause() {
     let log = Log::new("1,x\n");
     let mut reader = log.open(&[]);
