@@ -8,8 +8,9 @@ use super::trace;
 use holdfast_common::config::Configuration;
 use holdfast_common::markers::REPLACES_VISIBLE_FILES;
 use holdfast_common::{JobId, NodeId};
+use holdfast_dataflow::corrected_expressions::corrected_retraction_loss;
 use holdfast_machine::command::{Command, Proposal, Response};
-use holdfast_machine::state::JobStatus;
+use holdfast_machine::state::{Job, JobStatus};
 use holdfast_raft::{AppliedProposal, ProposeError, testing};
 use std::path::Path;
 use std::time::Duration;
@@ -17,6 +18,23 @@ use test_kit::script::Numbers;
 use tokio::sync::oneshot;
 
 type Answer = oneshot::Receiver<Result<AppliedProposal, ProposeError>>;
+
+/// The answer to a block that the faults cause. Any other block stays, and fails the run.
+///
+/// After a corrupt checkpoint, the job may replace its visible files. The job has no plan level, like one of release 0.1.0, so
+/// the uids that an upgrade changes count as corrected expressions. None has changed, and the rows must still be exact.
+fn acceptance(job: &Job) -> Option<Command> {
+    if let Some(fallback) = job.blocked.fallback().filter(|fallback| fallback.is_waiting()) {
+        let mut obstacles = fallback.obstacles.iter();
+        let only_replaces_files = obstacles.all(|obstacle| obstacle.contains(REPLACES_VISIBLE_FILES));
+        return only_replaces_files.then(|| Command::AcceptRestore {
+            job: job.id,
+            checkpoint: job.latest_restorable().map(|c| c.id),
+        });
+    }
+    let loss = job.blocked.loss()?.id;
+    (loss == corrected_retraction_loss(job.id).id()).then_some(Command::AcceptLoss { job: job.id, loss })
+}
 
 /// `None` if no coordinator leads.
 fn propose(now_ms: u64, ids: &[NodeId], command: Command) -> Option<Answer> {
@@ -126,7 +144,7 @@ impl Submission {
     /// Advances the submission.
     pub fn act(&mut self, now_ms: u64, ids: &[NodeId], observer: &mut Observer) {
         if self.submitted {
-            return self.accept_fallback(now_ms, ids, observer);
+            return self.accept(now_ms, ids, observer);
         }
         if let Some(waiting) = &mut self.waiting {
             match waiting.try_recv() {
@@ -157,26 +175,13 @@ impl Submission {
         self.tries += u64::from(self.waiting.is_some());
     }
 
-    /// Lets the job replace its visible files after a fault has corrupted a checkpoint, as its user would.
-    fn accept_fallback(&mut self, now_ms: u64, ids: &[NodeId], observer: &Observer) {
-        let Some(job) = observer.newest().and_then(|state| state.jobs.get(&self.job)) else {
-            return;
-        };
-        let asks = job.blocked.fallback().is_some_and(|fallback| {
-            let mut obstacles = fallback.obstacles.iter();
-            fallback.is_waiting() && obstacles.all(|obstacle| obstacle.contains(REPLACES_VISIBLE_FILES))
-        });
-        if asks && now_ms >= self.next_try_ms {
+    /// Accepts what a fault makes the job ask, as its user would.
+    fn accept(&mut self, now_ms: u64, ids: &[NodeId], observer: &Observer) {
+        let job = observer.newest().and_then(|state| state.jobs.get(&self.job));
+        let command = job.and_then(|job| acceptance(job));
+        if let Some(command) = command.filter(|_| now_ms >= self.next_try_ms) {
             self.next_try_ms = now_ms + 50;
-            let checkpoint = job.latest_restorable().map(|c| c.id);
-            self.waiting = propose(
-                now_ms,
-                ids,
-                Command::AcceptRestore {
-                    job: self.job,
-                    checkpoint,
-                },
-            );
+            self.waiting = propose(now_ms, ids, command);
         }
     }
 
