@@ -28,12 +28,14 @@ check_stored() {
         skip "released: archives, plans and interfaces" "they need root or user namespaces"
         return
     fi
+    # Alone, because its shortest generator ends 30 s after the start, and all its jobs need a checkpoint by then.
+    step "released: the later archive of 0.1.0" open_archives newest c9aec77
     step "released: archives from 0.3.0 on" open_archives newest 2a39e18 2bc2c7e 2c6ca23 &
     {
         step "released: recovery from backups" open_archives recover 2bc2c7e 2c6ca23
         step "released: archives without a command" open_archives floor "$@"
     } &
-    step "released: archives of 0.1.0" open_archives newest 01c8cf5 c9aec77
+    step "released: the first archive of 0.1.0" open_archives newest 01c8cf5
     step "released: plan rules" .ci/isolated python3 -Bu tests/released/plans.py "$holdfast" "$RELEASED_DIR"
     step "released: interfaces" .ci/isolated tests/released/interface.py "$holdfast"
     wait
