@@ -280,19 +280,17 @@ fn throughput_returns_after_a_starved_worker_is_left() {
         let usual = throughput(cluster, &id)?;
         let worker = busy_worker(cluster, &id)?;
         let (name, began) = (name_of(cluster, &worker)?, Instant::now());
-        let (slowed, moved_after, recovered) = throttled(&[worker], &[(90, 10)], || {
-            let slowed = throughput(cluster, &id)?;
+        let within = Duration::from_secs(60);
+        throttled(&[worker], &[(90, 10)], || {
             wait_moved(cluster, &id, &name)?;
-            let moved_after = began.elapsed();
             cluster.wait_checkpoints(&id, 1)?;
-            Ok((slowed, moved_after, throughput(cluster, &id)?))
+            wait::until_true("0.8 of the usual throughput", within, || {
+                let share = throughput(cluster, &id)? / usual;
+                println!("    {share:.2} of the throughput after {:?}", began.elapsed());
+                Ok(share >= 0.8)
+            })
         })?;
-        println!(
-            "    {:.2} of the throughput, and {:.2} after {moved_after:?}",
-            slowed / usual,
-            recovered / usual
-        );
-        ensure!(recovered >= 0.8 * usual && moved_after < Duration::from_secs(60));
+        ensure!(began.elapsed() < within, "only after {:?}", began.elapsed());
         Ok(())
     });
 }
