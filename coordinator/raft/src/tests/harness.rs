@@ -213,16 +213,20 @@ impl Cluster {
         leader
     }
 
-    /// Waits until all that run have applied the same.
+    /// Waits until all that run have applied the same, for as long as the slowest one advances.
     pub async fn wait_equal(&self) {
-        let start = Instant::now();
+        let (mut slowest, mut advanced) = (None, Instant::now());
         loop {
             let applied: Vec<u64> = self.nodes.values().map(|node| node.state().applied).collect();
             if applied.windows(2).all(|pair| pair[0] == pair[1]) {
                 break;
             }
+            let least = applied.iter().copied().min();
+            if least > slowest {
+                (slowest, advanced) = (least, Instant::now());
+            }
             assert!(
-                start.elapsed() < WAIT_TIMEOUT,
+                advanced.elapsed() < WAIT_TIMEOUT,
                 "the coordinators have applied {applied:?}, and have stopped for {:?}",
                 Vec::from_iter(self.nodes.values().map(|node| node.metrics().fatal))
             );

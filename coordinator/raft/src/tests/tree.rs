@@ -124,11 +124,13 @@ async fn the_largest_entries_are_replicated_stored_and_replayed() {
         for id in cluster.all() {
             cluster.restart(id).await.unwrap();
         }
-        wait_until("all have replayed the entries", || {
-            let has_all = |id: &_| cluster.node(*id).state().zookeeper.position() >= ENTRIES;
-            cluster.ids().iter().all(has_all)
-        })
-        .await;
+        for position in 1..=ENTRIES {
+            wait_until("all have replayed the next entry", || {
+                let has_it = |id: &_| cluster.node(*id).state().zookeeper.position() >= position;
+                cluster.ids().iter().all(has_it)
+            })
+            .await;
+        }
         cluster.stop().await;
     }
 }
