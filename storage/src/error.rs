@@ -141,11 +141,10 @@ impl StoreRefusal {
 
     /// The library's types for a store's response and for its own errors are private, so their text is parsed.
     fn parse(reply: &str) -> Option<Self> {
-        let of_deletion = || {
-            reply
-                .strip_suffix(')')?
-                .rsplit_once("(code: ")
-                .map(|(_, code)| code)
+        let of_deletion = || match reply.strip_suffix(')')?.rsplit_once("(code: ")?.1 {
+            // Azure's status for a blob that an immutability policy, a legal hold or a snapshot keeps.
+            "409" => Some("AccessDenied"),
+            code => Some(code),
         };
         let of_library = || reply.split([':', '.']).next();
         let code = element(reply, "Code").or_else(of_deletion).or_else(of_library);
@@ -356,8 +355,10 @@ mod tests {
             );
             assert_eq!(of(reply.into()), refusal, "{code}");
         }
-        let deletion = "Bulk delete request failed for key a: Forbidden (code: 403)";
-        assert_eq!(of(deletion.into()), Some(AccessDenied));
+        for status in [403, 409] {
+            let deletion = format!("Bulk delete request failed for key a: Forbidden (code: {status})");
+            assert_eq!(of(deletion.into()), Some(AccessDenied));
+        }
         let denied = || "org.apache.hadoop.security.AccessControlException".to_owned();
         let expired = "org.apache.hadoop.security.token.SecretManager$InvalidToken".to_owned();
         for (error, refusal) in [

@@ -16,6 +16,7 @@ mod part;
 mod partition_commit;
 mod rename_witness;
 mod rolling;
+mod store_witness;
 #[cfg(test)]
 pub(crate) mod tests;
 mod uploader;

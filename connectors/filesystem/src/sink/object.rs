@@ -1,15 +1,18 @@
 //! The `filesystem` sink on stores. Output is written to a temporary file, and uploaded when that is closed. It becomes visible
 //! when the checkpoint is complete: an object store then completes the multipart upload, and HDFS renames a hidden file.
-//! A store can lose an upload, so a hidden copy keeps the file's bytes until it is visible (ADR 0101).
+//! A store can lose an upload, so a hidden copy keeps the file's bytes until it is visible (ADR 0101). A sink that may
+//! not delete keeps no copies.
 //!
 //! Uploads of abandoned attempts stay invisible. A lifecycle rule of the store removes them, and a recovery the hidden files.
 
 use super::login::UploadLogin;
 use super::names::WriterNames;
 use super::object_commit::complete_all;
+use super::object_recovery::Deletion;
 use super::output::SinkOptions;
 use super::part::{PartFile, PartWriter};
 use super::rolling;
+use super::store_witness::StoreWitness;
 use super::uploader::Uploader;
 use crate::io_error;
 use crate::path::TableStore;
@@ -31,6 +34,7 @@ use std::os::unix::fs::FileExt;
 use std::path::PathBuf;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
+use tokio::sync::OnceCell;
 
 const VERSION: u32 = 1;
 
@@ -52,6 +56,8 @@ pub(super) struct ObjectTarget {
     pub(super) location: ObjectLocation,
     pub(super) output: Arc<SinkOptions>,
     login: Mutex<UploadLogin>,
+    /// The outcome of the probe before the first copy.
+    probed_deletion: OnceCell<Deletion>,
 }
 
 /// An upload that waits to be completed.
@@ -72,6 +78,9 @@ pub(super) struct PreparedUpload {
     pub(super) size: u64,
     pub(super) crc32c: u32,
     pub(super) rows: u64,
+    /// A commit has found the hidden file. If the file has neither name afterwards, a loader has taken it.
+    #[serde(skip)]
+    pub(super) is_witnessed: bool,
 }
 
 fn decode(data: &[u8]) -> Result<PreparedUpload, ConnectorError> {
@@ -91,6 +100,7 @@ impl ObjectSink {
                 location,
                 output: output.clone(),
                 login: Mutex::default(),
+                probed_deletion: OnceCell::new(),
             })
         });
         Self { target, url, output }
@@ -139,11 +149,24 @@ impl Sink for ObjectSink {
     }
 
     fn commit(&self, _checkpoint: CheckpointId, committables: &[Committable]) -> Result<(), ConnectorError> {
+        self.commit_in(&CommitScope::default(), committables)
+    }
+
+    fn commit_in(&self, scope: &CommitScope, committables: &[Committable]) -> Result<(), ConnectorError> {
+        let target = self.target.clone()?;
         let uploads = committables.iter().map(|c| decode(&c.data));
-        complete_all(&self.target.clone()?, uploads.collect::<Result<_, _>>()?)
+        let mut uploads: Vec<PreparedUpload> = uploads.collect::<Result<_, _>>()?;
+        if let Some(witness) = StoreWitness::new(&target, scope) {
+            witness.record(&mut uploads)?;
+        }
+        complete_all(&target, uploads)
     }
 
     fn conclude(&self, scope: &CommitScope) -> Result<(), ConnectorError> {
+        let target = self.target.as_ref();
+        if let Some(witness) = target.ok().and_then(|target| StoreWitness::new(target, scope)) {
+            witness.conclude();
+        }
         match scope.recovers {
             true => self.target.clone()?.remove_abandoned(scope),
             false => Ok(()),
@@ -196,16 +219,20 @@ impl ObjectTarget {
     async fn upload_file(&self, file: &ClosedPart, failures: u32) -> Result<Vec<u8>, ConnectorError> {
         let deadline = part_deadline(file.part.size.min(SINK_PART_BYTES as u64))
             * (1 << failures.min(DEADLINE_DOUBLINGS_MAX));
-        let hidden_name = self.upload_hidden(file, deadline).await?;
         if self.output.stages(&file.part) {
-            return rolling::piece_record(hidden_name, &file.part);
+            return rolling::piece_record(self.upload_hidden(file, deadline).await?, &file.part);
         }
         let (upload, parts, copy) = match &self.location.multipart {
             Some(multipart) => {
+                let copy = self.upload_copy(file, deadline).await?;
                 let (upload, parts) = self.upload_incomplete(multipart.as_ref(), file, deadline).await?;
-                (upload, parts, format!("{}/{hidden_name}", self.location.url))
+                (upload, parts, copy.unwrap_or_default())
             }
-            None => (hidden_name, Vec::new(), String::new()),
+            None => (
+                self.upload_hidden(file, deadline).await?,
+                Vec::new(),
+                String::new(),
+            ),
         };
         let prepared = PreparedUpload {
             v: VERSION,
@@ -217,11 +244,47 @@ impl ObjectTarget {
             size: file.part.size,
             crc32c: file.part.crc32c,
             rows: file.part.rows,
+            is_witnessed: false,
         };
         serde_json::to_vec(&prepared).map_err(|e| {
             ConnectorError::conflict(format!("failed to encode the committable of an upload: {e}"))
                 .caused_by(e)
         })
+    }
+
+    /// Stores the hidden copy of a file, and returns its URL. `None` if the store would keep the copy for ever.
+    async fn upload_copy(
+        &self,
+        file: &ClosedPart,
+        deadline: Duration,
+    ) -> Result<Option<String>, ConnectorError> {
+        let probe = || self.probe_deletion(format!("{}-probe", file.hidden_name));
+        if let Deletion::Refused(_) = self.probed_deletion.get_or_try_init(probe).await? {
+            return Ok(None);
+        }
+        let hidden_name = self.upload_hidden(file, deadline).await?;
+        Ok(Some(format!("{}/{hidden_name}", self.location.url)))
+    }
+
+    /// Writes an empty object and deletes it. A retention policy refuses only the deletion of an object that exists.
+    async fn probe_deletion(&self, name: String) -> Result<Deletion, ConnectorError> {
+        let path = self.path(&name)?;
+        let written = upload_step(
+            STORAGE_DEADLINE,
+            self.location.store.put(&path, PutPayload::new()),
+        )
+        .await?;
+        written.map_err(|e| self.upload_error("write", &name, &e))?;
+        let deletion = upload_step(STORAGE_DEADLINE, self.try_delete(&name)).await?;
+        deletion.map_err(|error| error.with_kind(ConnectorErrorKind::Postponed))
+    }
+
+    /// Why uploads have no copies. The error names the probe's object, which stays.
+    pub(super) fn refused_deletion(&self) -> Option<&ConnectorError> {
+        match self.probed_deletion.get()? {
+            Deletion::Done => None,
+            Deletion::Refused(error) => Some(error),
+        }
     }
 
     /// Uploads a file's parts without completing the upload. Returns the ids of the upload and of the parts.

@@ -83,7 +83,10 @@ impl ObjectTarget {
         if self.is_complete(prepared).await? {
             Ok(())
         } else if is_gone && self.is_missing(name).await? {
-            Err(self.maybe_lost(prepared))
+            match prepared.is_witnessed {
+                true => Ok(()),
+                false => Err(self.maybe_lost(prepared)),
+            }
         } else {
             Err(self.failed("rename", name, &error))
         }
@@ -118,10 +121,13 @@ impl ObjectTarget {
                 None => return Err(self.failed("complete", name, &error)),
             }
         }
-        let Some(copy) = copy else {
-            return Ok(());
-        };
-        self.request(copy, 0, self.delete(copy)).await?
+        // A failure would repeat the commit, and with it the upload of a file that a loader has taken by then.
+        if let Some(copy) = copy
+            && let Err(error) | Ok(Err(error)) = self.request(copy, 0, self.delete(copy)).await
+        {
+            tracing::warn!(copy = prepared.copy, %error, "the copy of a committed file stays until the job restarts or ends");
+        }
+        Ok(())
     }
 
     /// Makes the file of a lost upload visible, unless it has been visible before.

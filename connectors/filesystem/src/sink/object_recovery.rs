@@ -8,6 +8,7 @@ use futures::StreamExt as _;
 use holdfast_common::limits::STORAGE_DEADLINE;
 use holdfast_common::{AttemptId, CheckpointId, JobId};
 use holdfast_dataflow::connector::{CommitScope, ConnectorError};
+use holdfast_storage::StoreRefusal;
 use holdfast_storage::object_store::list::PaginatedListOptions;
 use holdfast_storage::object_store::{self, ObjectStoreExt as _};
 use std::collections::BTreeSet;
@@ -16,6 +17,13 @@ use std::time::Duration;
 
 /// How long a restart waits for the listing of a table's top directory, which has all files of a table without partitions.
 const LISTING_WAIT: Duration = Duration::from_secs(1);
+
+/// A store's final answer to a deletion.
+pub(super) enum Deletion {
+    Done,
+    /// A missing permission or a retention policy keeps the object.
+    Refused(ConnectorError),
+}
 
 impl ObjectTarget {
     pub(super) fn remove_abandoned(self: &Arc<Self>, scope: &CommitScope) -> Result<(), ConnectorError> {
@@ -56,16 +64,27 @@ impl ObjectTarget {
         }
     }
 
-    /// Azure and Google refuse to delete a missing object. A proxy may say "not found" too, so the store is asked.
     pub(super) async fn delete(&self, name: &str) -> Result<(), ConnectorError> {
+        match self.try_delete(name).await? {
+            Deletion::Done => Ok(()),
+            Deletion::Refused(error) => Err(error),
+        }
+    }
+
+    /// Azure and Google refuse to delete a missing object. A proxy may say "not found" too, so the store is asked.
+    pub(super) async fn try_delete(&self, name: &str) -> Result<Deletion, ConnectorError> {
         let path = self.path(name)?;
         let Err(error) = self.location.store.delete(&path).await else {
-            return Ok(());
+            return Ok(Deletion::Done);
         };
         if matches!(error, object_store::Error::NotFound { .. }) && self.is_missing(name).await? {
-            return Ok(());
+            return Ok(Deletion::Done);
         }
-        Err(self.failed("delete", name, &error))
+        let failure = self.failed("delete", name, &error);
+        match StoreRefusal::of(&error) {
+            Some(StoreRefusal::AccessDenied) => Ok(Deletion::Refused(failure)),
+            _ => Err(failure),
+        }
     }
 
     /// The names of the objects that the restored checkpoint does not know. A job that has run for long has many that it knows;

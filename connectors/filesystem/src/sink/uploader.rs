@@ -25,6 +25,9 @@ const BUDGETS_MAX: u64 = 4;
 /// Below this size it is never full, so that the checkpoints of an outage are declined with their reason.
 const FULL_BYTES_MIN: u64 = 64 << 20;
 
+const WITHOUT_COPIES: &str =
+    "subtasks that cannot repeat a lost upload, because they may not delete its hidden copy";
+
 enum FileUpload {
     Waiting(ClosedPart),
     /// With the file's record.
@@ -200,6 +203,11 @@ impl Uploader {
 
     /// Records the results of concurrent uploads. Returns whether all have succeeded.
     fn on_round(&self, files: &[ClosedPart], results: Vec<Result<Vec<u8>, ConnectorError>>) -> bool {
+        if let Some(error) = self.target.refused_deletion() {
+            self.context.warnings.set(WITHOUT_COPIES, 1, || {
+                format!("an empty object stays at each restart: {}", error.message)
+            });
+        }
         let (mut queue, mut failure) = (self.queue(), None);
         for (file, result) in files.iter().zip(results) {
             match (result, queue.uploads.get_mut(&file.part.number)) {

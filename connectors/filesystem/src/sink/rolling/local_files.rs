@@ -128,6 +128,13 @@ impl TableFiles for LocalFiles {
         Ok(())
     }
 
+    fn touch(&self, name: &str) -> Result<(), ConnectorError> {
+        let path = self.0.join(name);
+        File::create(&path)
+            .map(drop)
+            .map_err(|e| io_error("create", &path, e))
+    }
+
     fn delete_folder(&self, folder: &str) -> Result<(), ConnectorError> {
         match std::fs::remove_dir(self.0.join(folder)) {
             // An outdated ledger must not come back.

@@ -7,6 +7,7 @@
 //! ```text
 //! .staged-<job>/.<attempt>-<sink>-<subtask>-<n>    a writer's piece, or the copy of an upload
 //! .staged-<job>/.<attempt>-merged-<n>              a piece that replaces many small ones
+//! .staged-<job>/.<attempt>-written-<hash>          the witness of a merge whose pieces are being deleted
 //! .staged-<job>/ledger/.<version>                  the ledger; the highest version counts
 //! ```
 //!

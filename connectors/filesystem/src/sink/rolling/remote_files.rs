@@ -3,6 +3,7 @@
 use super::ledger::Piece;
 use super::staging::{Append, TableFiles};
 use crate::sink::object::{ObjectTarget, part_deadline, wait};
+use crate::sink::object_recovery::Deletion;
 use bytes::Bytes;
 use futures::future::try_join_all;
 use holdfast_common::limits::{SINK_PART_BYTES, STORAGE_DEADLINE};
@@ -10,7 +11,9 @@ use holdfast_common::location::StoreKind;
 use holdfast_dataflow::connector::ConnectorError;
 use holdfast_formats::{FileBytes, InputFile};
 use holdfast_storage::object_store::path::Path as ObjectPath;
-use holdfast_storage::object_store::{self, MultipartUpload, ObjectStore, ObjectStoreExt as _, PutMode};
+use holdfast_storage::object_store::{
+    self, MultipartUpload, ObjectStore, ObjectStoreExt as _, PutMode, PutPayload,
+};
 use std::ops::Range;
 use std::sync::Arc;
 
@@ -204,6 +207,28 @@ impl TableFiles for RemoteFiles {
             let (target, round) = (self.0.clone(), round.to_vec());
             let deletions = async move { try_join_all(round.iter().map(|name| target.delete(name))).await };
             wait(2 * STORAGE_DEADLINE, deletions)??;
+        }
+        Ok(())
+    }
+
+    fn touch(&self, name: &str) -> Result<(), ConnectorError> {
+        let written = self.request(name, 0, |store, path| async move {
+            store.put(&path, PutPayload::new()).await
+        })?;
+        written.map(drop).map_err(|e| self.0.failed("write", name, &e))
+    }
+
+    fn sweep(&self, names: &[String]) -> Result<(), ConnectorError> {
+        for round in names.chunks(CONCURRENT_REQUESTS) {
+            let (target, round) = (self.0.clone(), round.to_vec());
+            let deletions =
+                async move { try_join_all(round.iter().map(|name| target.try_delete(name))).await };
+            for deletion in wait(2 * STORAGE_DEADLINE, deletions)?? {
+                if let Deletion::Refused(error) = deletion {
+                    tracing::warn!(objects = names.len(), %error, "abandoned objects stay in a sink's staging directory");
+                    return Ok(());
+                }
+            }
         }
         Ok(())
     }

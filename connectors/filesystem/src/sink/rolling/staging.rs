@@ -67,6 +67,14 @@ pub(super) trait TableFiles: Send + Sync {
     /// Deletes the files that exist.
     fn delete(&self, names: &[String]) -> Result<(), ConnectorError>;
 
+    /// Creates an empty file, which a power failure may remove.
+    fn touch(&self, name: &str) -> Result<(), ConnectorError>;
+
+    /// As [`Self::delete`], for abandoned hidden files. They cost only space, so a store may refuse.
+    fn sweep(&self, names: &[String]) -> Result<(), ConnectorError> {
+        self.delete(names)
+    }
+
     /// Deletes a folder if it is empty.
     fn delete_folder(&self, folder: &str) -> Result<(), ConnectorError>;
 }
@@ -185,7 +193,7 @@ impl Staging {
         if stored.version == 0 && !abandoned.is_empty() && self.newest_version()? > 0 {
             return Err(self.unsettled());
         }
-        self.files.delete(&Vec::from_iter(
+        self.files.sweep(&Vec::from_iter(
             abandoned.iter().map(|name| format!("{folder}{name}")),
         ))?;
         // An update may have left the table only by its path's spelling, so that the job's next attempt writes here.
@@ -268,9 +276,12 @@ impl Staging {
             return Ok(is_newest.then_some(ledger));
         }
         self.merge_all(&ledger)?;
-        // Stored at once, because a loader may take the new files before the next commit.
-        ledger.merges.clear();
-        Ok((self.store(version, &ledger)? && !is_unfinished).then_some(ledger))
+        let merges = std::mem::take(&mut ledger.merges);
+        // If another worker was faster, its version is without these merges too.
+        let is_newest = self.store(version, &ledger)?;
+        let witnesses = merges.iter().filter_map(|merge| self.witness_name(merge));
+        self.files.delete(&Vec::from_iter(witnesses))?;
+        Ok((is_newest && !is_unfinished).then_some(ledger))
     }
 
     /// A commit that is asked for again waits for the slow one in this process, and does not repeat its merges beside it.
@@ -297,6 +308,14 @@ impl Staging {
     fn temp_name(&self, attempt: AttemptId) -> String {
         let random = RandomState::new().hash_one(std::process::id());
         names::staged(&self.job, attempt, &format!("temp-{random:016x}"))
+    }
+
+    /// The empty file that a merge creates before its inputs disappear. If the target is missing too, a loader has taken it.
+    /// `None` for a hidden target.
+    fn witness_name(&self, merge: &Merge) -> Option<String> {
+        let is_visible = !merge.target.starts_with(&names::staging_folder(&self.job));
+        let hash = xxhash_rust::xxh3::xxh3_64(merge.target.as_bytes());
+        is_visible.then(|| names::staged(&self.job, merge.attempt, &format!("written-{hash:016x}")))
     }
 
     fn versions(&self) -> Result<BTreeSet<u64>, ConnectorError> {
@@ -400,6 +419,13 @@ impl Staging {
     }
 
     fn merge(&self, ledger: &Ledger, merge: &Merge) -> Result<(), ConnectorError> {
+        let witness = self.witness_name(merge);
+        // A rename takes the only input away in the step that makes the target visible.
+        if let (Some(witness), [only]) = (&witness, &merge.inputs[..])
+            && self.files.has(&only.name)?
+        {
+            self.files.touch(witness)?;
+        }
         if !self.files.has(&merge.target)?
             && let Err(error) = self.write(ledger, merge)
         {
@@ -411,8 +437,16 @@ impl Staging {
             }
             // In this order: another worker deletes the inputs only after it has written the target.
             if !self.files.has(&merge.target)? {
-                return Err(missing.map_or(error, |name| self.lost(name)));
+                let Some(missing) = missing else {
+                    return Err(error);
+                };
+                if !witness.as_ref().map_or(Ok(false), |name| self.files.has(name))? {
+                    return Err(self.lost(missing));
+                }
             }
+        }
+        if let Some(witness) = witness.filter(|_| merge.inputs.len() > 1) {
+            self.files.touch(&witness)?;
         }
         // A partition that loses visible rows loses its success file first.
         let mut names: Vec<String> = Vec::new();

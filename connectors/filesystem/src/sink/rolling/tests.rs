@@ -86,6 +86,9 @@ impl TableFiles for DyingFiles {
             .chunks(1)
             .try_for_each(|name| self.write(|| self.files.delete(name)))
     }
+    fn touch(&self, name: &str) -> Result<(), ConnectorError> {
+        self.write(|| self.files.touch(name))
+    }
     fn delete_folder(&self, folder: &str) -> Result<(), ConnectorError> {
         self.write(|| self.files.delete_folder(folder))
     }
@@ -533,6 +536,60 @@ fn the_last_commit_may_be_repeated_and_a_deleted_ledger_is_a_loss() {
                 error.kind == ConnectorErrorKind::Conflict && error.message.contains("rows are lost"),
                 "{error}"
             );
+        }
+    }
+}
+
+/// The worker dies at each of a commit's writes in turn. A name that appears again has the same rows.
+#[test]
+fn a_loader_may_take_a_merged_file_before_its_commit_is_repeated() {
+    use holdfast_storage::object_store::ObjectStoreExt as _;
+    for store in [Store::Local, Store::Objects, Store::Renames] {
+        for (parallelism, dies_at) in
+            (1..=2).flat_map(|parallelism| (0..16).map(move |write| (parallelism, write)))
+        {
+            let mut job = Job::new(store, &[COMPACTION], parallelism);
+            job.write(2);
+            job.barrier();
+            job.retained.push((CheckpointId(1), job.written));
+            job.writes_left.store(dies_at, Ordering::SeqCst);
+            let _ = job.sink.commit_in(&job.scope(), &job.carried);
+            job.writes_left.store(i64::MAX, Ordering::SeqCst);
+            let mut rows = BTreeSet::from_iter(job.visible());
+            let mut names = BTreeSet::from_iter(job.names("/part-"));
+            let location =
+                ObjectLocation::open(&job.table.options["path"], &StoreSettings::default()).unwrap();
+            for name in &names {
+                futures::executor::block_on(location.store.delete(&location.join(name).unwrap())).unwrap();
+            }
+            let repeated = job.sink.commit_in(&job.scope(), &job.carried);
+            assert_eq!(
+                repeated,
+                Ok(()),
+                "{store:?}, {parallelism} subtasks, write {dies_at}"
+            );
+            rows.extend(job.visible());
+            names.extend(job.names("/part-"));
+            assert_eq!((rows, names.len()), (BTreeSet::from_iter(0..job.written), 2));
+        }
+    }
+}
+
+#[test]
+fn a_piece_that_is_deleted_before_its_merge_is_a_loss() {
+    for parallelism in 1..=2 {
+        let mut job = Job::new(Store::Local, &[ROLLOVER, COMPACTION], parallelism);
+        job.write(2);
+        job.checkpoint();
+        std::fs::remove_file(job.dir.path().join("out").join(&job.names("-0-0")[0])).unwrap();
+        let scope = CommitScope {
+            attempt: AttemptId(9),
+            recovers: true,
+            ..job.scope()
+        };
+        for _ in 0..2 {
+            let error = job.sink.conclude(&scope).unwrap_err();
+            assert!(error.message.contains("rows are lost"), "{error}");
         }
     }
 }

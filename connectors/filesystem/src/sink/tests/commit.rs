@@ -1,20 +1,13 @@
 //! Commits that meet what others have done to their files.
 #![allow(clippy::unwrap_used)]
 
-use super::{JOB, SinkHarness, objects, prepare, rows, without_copies};
+use super::{JOB, SinkHarness, objects, prepare, rows, scope, without_copies};
 use futures::executor::block_on;
+use holdfast_common::limits::SINK_PART_BYTES;
 use holdfast_common::{CheckpointId, JobId};
 use holdfast_dataflow::connector::{CommitScope, Committable, ConnectorErrorKind};
 use holdfast_storage::object_store::ObjectStoreExt as _;
 use holdfast_storage::{ObjectLocation, StoreSettings};
-
-fn scope(checkpoint: u64) -> CommitScope {
-    CommitScope {
-        job: JOB,
-        checkpoint: Some(CheckpointId(checkpoint)),
-        ..CommitScope::default()
-    }
-}
 
 fn location(harness: &SinkHarness) -> ObjectLocation {
     ObjectLocation::open(&harness.path, &StoreSettings::default()).unwrap()
@@ -31,9 +24,13 @@ fn take_files(harness: &SinkHarness) -> String {
 
 /// A sink whose only prepared upload the store has lost.
 fn with_lost_upload() -> (SinkHarness, Vec<Committable>) {
+    with_lost_upload_of(0..2)
+}
+
+fn with_lost_upload_of(ids: std::ops::Range<i64>) -> (SinkHarness, Vec<Committable>) {
     let harness = SinkHarness::new(Some("memory://"), &[]);
     let mut writer = harness.writer(1, 0);
-    writer.write(&rows(0..2)).unwrap();
+    writer.write(&rows(ids)).unwrap();
     let committables = prepare(&mut *writer, 1);
     let record: serde_json::Value = serde_json::from_slice(&committables[0].data).unwrap();
     let location = location(&harness);
@@ -55,6 +52,15 @@ fn a_lost_upload_is_repeated_once_with_its_name_and_bytes() {
     assert_eq!(take_files(&harness), "0,\"a,0\"\n1,\n");
     harness.sink.commit_in(&scope(1), &committables).unwrap();
     assert!(objects(&harness.path).is_empty());
+}
+
+#[test]
+fn a_lost_upload_of_several_parts_is_repeated_with_all_its_bytes() {
+    let (harness, committables) = with_lost_upload_of(0..800_000);
+    let (_, copy) = objects(&harness.path).pop_first().unwrap();
+    assert!(copy.len() > SINK_PART_BYTES && copy.lines().count() == 800_000);
+    harness.sink.commit_in(&scope(1), &committables).unwrap();
+    assert!(objects(&harness.path).len() == 1 && harness.content() == copy);
 }
 
 #[test]

@@ -12,7 +12,7 @@ use arrow::datatypes::DataType;
 use arrow::record_batch::RecordBatch;
 use holdfast_base::testing::test_table;
 use holdfast_common::{AttemptId, CheckpointId, JobId};
-use holdfast_dataflow::connector::{Committable, EarlyWrites, Sink, SinkContext, SinkWriter};
+use holdfast_dataflow::connector::{CommitScope, Committable, EarlyWrites, Sink, SinkContext, SinkWriter};
 use holdfast_dataflow::write_budget::WriteBudget;
 use holdfast_storage::{ObjectLocation, StoreSettings};
 use std::collections::BTreeMap;
@@ -147,6 +147,14 @@ pub(crate) fn rows(ids: std::ops::Range<i64>) -> RecordBatch {
 
 pub(crate) fn prepare(writer: &mut dyn SinkWriter, checkpoint: u64) -> Vec<Committable> {
     writer.prepare(CheckpointId(checkpoint)).unwrap()().unwrap()
+}
+
+fn scope(checkpoint: u64) -> CommitScope {
+    CommitScope {
+        job: JOB,
+        checkpoint: Some(CheckpointId(checkpoint)),
+        ..CommitScope::default()
+    }
 }
 
 /// The committables as release 0.5.0 wrote them.
