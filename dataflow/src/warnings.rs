@@ -43,6 +43,10 @@ pub const REFUSED_WRITES: &str = "published tables whose UPDATE and DELETE Postg
 /// it as a problem.
 pub const REPLAY_CONFLICTS: &str = "conflicting changes that wait until the job has caught up with its input";
 
+/// The warning by which a file source reports lines that it cannot read yet, with [`Warnings::set`]. The leader lists it as a
+/// problem.
+pub const UNFINISHED_LINES: &str = "files whose last line is not read, because it has no line break";
+
 /// The warning of a restore, a fallback or a rollback that cannot delete all keys which an upsert table has got since.
 pub const KEPT_KEYS: &str = "subtasks whose table may keep keys that were written after the restored state";
 

@@ -60,8 +60,10 @@ pub(super) struct FileSplit {
     pub(super) has_pausing_writer: bool,
     /// The split ends with the file's last byte, or before its last line if that [needs a line end](Self::needs_line_end).
     complete: bool,
-    /// Monitored files: see [`WriterState::has_finished`].
-    has_finished_writer: bool,
+    /// Monitored files: as of the last look at a file that had stopped changing before its end.
+    writer: WriterState,
+    /// Monitored files: why the split has ended before its last line.
+    wait_reason: String,
     locator: Option<Arc<LineLocator>>,
     /// See [`first_record`].
     needs_long_look: Cell<bool>,
@@ -95,7 +97,11 @@ impl FileSplit {
             unchanged: complete,
             has_pausing_writer: false,
             complete,
-            has_finished_writer: complete,
+            writer: match complete {
+                true => WriterState::Published,
+                false => WriterState::Unknown,
+            },
+            wait_reason: String::new(),
             locator: None,
             needs_long_look: Cell::new(false),
         }
@@ -127,7 +133,8 @@ impl FileSplit {
     }
 
     /// What follows the position of this finished split is not read again until the file changes, or the job restarts.
-    pub(super) fn wait_for_change(&mut self) {
+    pub(super) fn wait_for_change(&mut self, reason: String) {
+        self.wait_reason = reason;
         self.with_unfinished_line = self.seen.map(|(stat, _)| stat);
         self.found = self.with_unfinished_line;
     }
@@ -182,13 +189,12 @@ impl FileSplit {
         }
         let wait = LAST_LINE_WAIT.max(interval.saturating_mul(LAST_LINE_INTERVALS));
         let may_have_last_line = self.unchanged && self.position.offset < stat.size;
-        let writer = match self.path.may_grow() {
+        self.writer = match self.path.may_grow() {
             true if may_have_last_line => WriterState::of(&self.path),
             true => WriterState::Unknown,
             false => WriterState::Published,
         };
-        self.has_finished_writer = writer.has_finished();
-        self.complete = writer == WriterState::Published || quiet_ms >= nonzero_millis(wait);
+        self.complete = self.writer == WriterState::Published || quiet_ms >= nonzero_millis(wait);
         // Of an unchanged file everything was read but a line without its end. That may still become a row, which would be
         // late if the split were finished: event time waits for it, and no longer than this.
         let is_interrupted = std::mem::take(&mut self.is_interrupted);
@@ -197,7 +203,7 @@ impl FileSplit {
 
     /// Whether the last line of a growing file may be the beginning of a longer one, however long the file is unchanged.
     pub(super) fn needs_line_end(&self) -> bool {
-        self.has_pausing_writer || !self.has_finished_writer
+        self.has_pausing_writer || !self.writer.has_finished()
     }
 
     /// Whether the only carriage return of a growing file may turn out to be part of its first line.
@@ -232,6 +238,13 @@ impl FileSplit {
                 .is_some_and(|stat| stat.size > self.position.offset)
     }
 
+    /// Why the last line waits, unless a writer is known to be at work on it.
+    pub(super) fn stuck_line(&self) -> Option<&str> {
+        let is_there = !self.position.is_gone && !self.is_dropped;
+        (is_there && self.has_unfinished_line() && self.writer != WriterState::Open)
+            .then_some(&self.wait_reason)
+    }
+
     /// Whether a monitored file is the same as when it was last opened.
     pub(super) fn was_opened_as(&self, stat: FileStat) -> bool {
         self.seen.is_some_and(|(seen, _)| seen == stat)
@@ -240,9 +253,11 @@ impl FileSplit {
     /// Lets a scan continue the split once the writer of its unfinished line has finished. A close or a rename changes neither
     /// the file's size nor its modification time.
     pub(super) fn check_writer(&mut self) {
-        let waits_for_writer =
-            self.has_unfinished_line() && !self.has_finished_writer && !self.has_pausing_writer;
-        if waits_for_writer && WriterState::of(&self.path).has_finished() {
+        if !self.has_unfinished_line() || self.writer.has_finished() || self.position.is_gone {
+            return;
+        }
+        self.writer = WriterState::of(&self.path);
+        if !self.needs_line_end() {
             self.with_unfinished_line = None;
         }
     }

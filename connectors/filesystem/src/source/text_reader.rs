@@ -31,6 +31,7 @@ use holdfast_dataflow::connector::{
 };
 use holdfast_dataflow::rejection::RowOrigins;
 use holdfast_dataflow::resnapshot::SnapshotMarker;
+use holdfast_dataflow::warnings::UNFINISHED_LINES;
 use holdfast_formats::{BadRecord, Consumed, LineEnds, ParseFailure, TextCodec, TextDecoder};
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
@@ -81,6 +82,8 @@ pub(super) struct TextFileReader {
     changed: Option<BTreeSet<usize>>,
     /// Whether the next record is a truncate event whose first [`SourcePoll::Marker`] was returned.
     has_announced_truncate: bool,
+    /// The number of the split that the warning of waiting last lines names.
+    named_stuck_line: Option<usize>,
 }
 
 /// What reading a split for one poll came to.
@@ -129,6 +132,7 @@ impl TextFileReader {
             origins: None,
             changed: None,
             has_announced_truncate: false,
+            named_stuck_line: None,
         };
         if reader.table.monitor.is_some() {
             reader.restore_watched(restored)?;
@@ -530,10 +534,22 @@ impl TextFileReader {
 
     /// Ends a split before a last line without a line end, so that event time does not wait for the line any longer.
     fn hold_last_line(&mut self, index: usize, reason: String) {
-        let what = "last lines without a line end, which wait until their files change";
-        self.context.warnings.report(what, 1, || reason);
         self.finish(index);
-        self.splits[index].wait_for_change();
+        self.splits[index].wait_for_change(reason);
+    }
+
+    /// Reports the last lines that wait, for as long as they do.
+    fn report_stuck_lines(&mut self) {
+        let mut stuck = (self.splits.iter()).filter_map(|split| Some((split.number, split.stuck_line()?)));
+        let (first, reason) = stuck.next().unzip();
+        let warnings = &self.context.warnings;
+        if std::mem::replace(&mut self.named_stuck_line, first) != first {
+            // A warning keeps its example until its number is 0.
+            warnings.set(UNFINISHED_LINES, 0, String::new);
+        }
+        if let Some(reason) = reason {
+            warnings.set(UNFINISHED_LINES, 1 + stuck.count() as u64, || reason.to_owned());
+        }
     }
 
     /// A monitored file has no more for now, or a file is parked.
@@ -619,6 +635,7 @@ impl TextFileReader {
                 .is_due(self.context.clock.now_ms(), interval, self.has_backlog)
         {
             self.scan()?;
+            self.report_stuck_lines();
             self.changed = None;
             self.queue_unfinished();
             self.scans.scanned(self.context.clock.now_ms(), interval);

@@ -1,12 +1,12 @@
-//! Problems of a job's database tables, which its connectors report as warnings for as long as they last.
+//! Problems of a job's tables, which its connectors report as warnings for as long as they last.
 
 use super::ClusterSnapshot;
-use holdfast_dataflow::warnings::{REFUSED_WRITES, REPLAY_CONFLICTS};
+use holdfast_dataflow::warnings::{REFUSED_WRITES, REPLAY_CONFLICTS, UNFINISHED_LINES};
 use holdfast_machine::state::Job;
 use holdfast_rest::model::ProblemInfo;
 
 /// The warning, the problem's kind and its advice.
-const TABLE_PROBLEMS: [(&str, &str, &str); 2] = [
+const TABLE_PROBLEMS: [(&str, &str, &str); 3] = [
     (
         REFUSED_WRITES,
         "table-refuses-writes",
@@ -16,6 +16,11 @@ const TABLE_PROBLEMS: [(&str, &str, &str); 2] = [
         REPLAY_CONFLICTS,
         "replay-conflicts",
         "no checkpoint completes for up to 10 minutes; if the conflict is real, correct the table or drop the constraint",
+    ),
+    (
+        UNFINISHED_LINES,
+        "last-line-waits",
+        "if the file is complete, append a line break with `echo >> FILE`, or upload the file again with one",
     ),
 ];
 

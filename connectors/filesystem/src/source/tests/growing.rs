@@ -6,6 +6,7 @@ use crate::source::FileSource;
 use arrow::array::AsArray as _;
 use arrow::datatypes::Int64Type;
 use holdfast_dataflow::connector::{SourcePoll, SourceReader, SplitDemand, SplitState};
+use holdfast_dataflow::warnings::UNFINISHED_LINES;
 use std::io::Write as _;
 use std::path::PathBuf;
 use tempfile::TempDir;
@@ -307,6 +308,31 @@ fn a_last_line_that_has_waited_is_read_when_its_writer_closes_the_file() {
         drop(writer);
         assert_eq!(log.read(&mut *reader, 3).0, [2]);
     }
+}
+
+#[test]
+fn a_waiting_line_is_reported_from_its_writers_end_until_it_is_read() {
+    let log = Log::new("1,x\n");
+    let other = log.path.with_file_name("b.csv");
+    append(&other, "2,x\n");
+    let mut reader = log.open(&[]);
+    assert_eq!(log.read(&mut *reader, 3).0, [1, 2]);
+    let mut writer = std::fs::File::options().append(true).open(&log.path).unwrap();
+    writer.write_all(b"3,x").unwrap();
+    append(&other, "4,x");
+    let mut expect = |seconds, rows: &[i64], count, place: &str| {
+        assert_eq!(log.read(&mut *reader, seconds).0, rows);
+        let warning = log.harness.warnings.list().remove(0);
+        assert_eq!((warning.what.as_str(), warning.count), (UNFINISHED_LINES, count));
+        assert!(warning.example.contains(place), "{warning}");
+    };
+    expect(70, &[], 1, "b.csv, line 2");
+    drop(writer);
+    expect(2, &[], 2, "a.csv, line 2");
+    append(&log.path, "\n");
+    expect(2, &[3], 1, "b.csv, line 2");
+    append(&other, "\n");
+    expect(2, &[4], 0, "");
 }
 
 #[test]
