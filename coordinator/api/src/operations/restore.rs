@@ -22,7 +22,7 @@ use holdfast_machine::ancestry::StateOrigin;
 use holdfast_machine::operations::{
     EncodedStateMapping, InitialState, Operation, OperationKind, OperationRequest,
 };
-use holdfast_machine::state::{Job, JobStatus};
+use holdfast_machine::state::{Job, JobStatus, State};
 use holdfast_plan_cache::PlannedJob;
 use holdfast_proto::snapshot::{Manifest, SinkCommittables};
 use holdfast_storage::savepoint::{Savepoint, operator_bytes};
@@ -166,7 +166,7 @@ pub(super) async fn restore(
         job: JobId::from_bytes(&manifest.job_id).unwrap_or_default(),
         checkpoint: CheckpointId(manifest.checkpoint),
     };
-    require_not_discarded(api, origin)?;
+    require_not_discarded(&api.deps.handle.state(), origin)?;
     let has_continued = has_continued(api, source, origin).await?;
     let later = later_output(api, source, (origin, has_continued), &stored, &planned.graph).await;
     let mut comparison = compare_with(&stored, &planned.graph, manifest.r#final, &request.options);
@@ -227,8 +227,7 @@ pub(super) async fn restore(
 }
 
 /// The new job could never commit the output of a discarded checkpoint.
-fn require_not_discarded(api: &Api, origin: StateOrigin) -> Result<(), ApiError> {
-    let state = api.deps.handle.state();
+fn require_not_discarded(state: &State, origin: StateOrigin) -> Result<(), ApiError> {
     let Some(job) = state
         .jobs
         .get(&origin.job)
@@ -305,4 +304,36 @@ fn is_committed(api: &Api, origin: StateOrigin) -> bool {
             .get(&origin.checkpoint)
             .is_none_or(|c| c.is_committed())
     })
+}
+
+#[cfg(test)]
+mod tests {
+    #![allow(clippy::unwrap_used)]
+    use super::*;
+    use crate::view::fixture;
+    use holdfast_machine::state::{CheckpointDefect, CheckpointStatus};
+    use std::sync::Arc;
+
+    #[test]
+    fn a_restore_from_a_discarded_checkpoint_is_refused() {
+        let (mut state, _) = fixture::running();
+        let origin = StateOrigin {
+            job: fixture::JOB,
+            checkpoint: fixture::checkpoint().id,
+        };
+        assert!(require_not_discarded(&state, origin).is_ok());
+        let job = Arc::make_mut(state.jobs.get_mut(&origin.job).unwrap());
+        job.checkpoints.get_mut(&origin.checkpoint).unwrap().status = CheckpointStatus::Unusable {
+            defect: CheckpointDefect::LostTransaction,
+            is_committed: false,
+        };
+        let error = require_not_discarded(&state, origin).unwrap_err();
+        assert_eq!(error.status(), StatusCode::CONFLICT);
+        assert!(format!("{error:?}").contains("is discarded"), "{error:?}");
+        let of_another_cluster = StateOrigin {
+            job: JobId(404),
+            ..origin
+        };
+        assert!(require_not_discarded(&state, of_another_cluster).is_ok());
+    }
 }
