@@ -137,6 +137,7 @@ public final class Client {
             throw new IOException("cluster '" + settings.cluster + "' runs already, as " + before.application
                     + "; see `holdfast-yarn status`");
         }
+        Kerberos.checkMasterToken(folder.path, hadoop);
         checkCoordinators();
         Plan lost = recovers ? lostPlan() : null;
         YarnClientApplication created = yarn.createApplication();

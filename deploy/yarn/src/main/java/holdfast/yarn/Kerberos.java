@@ -14,7 +14,9 @@ import org.apache.hadoop.fs.FileSystem;
 import org.apache.hadoop.fs.Path;
 import org.apache.hadoop.io.DataOutputBuffer;
 import org.apache.hadoop.security.Credentials;
+import org.apache.hadoop.security.SecurityUtil;
 import org.apache.hadoop.security.UserGroupInformation;
+import org.apache.hadoop.security.UserGroupInformation.AuthenticationMethod;
 import org.apache.hadoop.security.token.Token;
 import org.apache.hadoop.security.token.TokenIdentifier;
 import org.apache.hadoop.yarn.client.util.YarnClientUtils;
@@ -32,6 +34,8 @@ final class Kerberos {
     private static final String KRB5_CONF = "security.kerberos.krb5-conf.path";
     private static final String SHIPS_KEYTAB = "yarn.security.kerberos.ship-local-keytab";
     private static final String LOCALIZED_KEYTAB = "yarn.security.kerberos.localized-keytab-path";
+    /** With it the ResourceManager replaces an application's token at the end of the token's lifetime. */
+    private static final String REPLACES_TOKENS = "yarn.resourcemanager.proxy-user-privileges.enabled";
     /** They override the paths of the configuration, which are those of the client's machine. */
     private static final String KEYTAB_VARIABLE = "HOLDFAST_SECURITY__KERBEROS__LOGIN__KEYTAB";
     private static final String KRB5_CONF_VARIABLE = "HOLDFAST_SECURITY__KERBEROS__KRB5_CONF__PATH";
@@ -100,8 +104,17 @@ final class Kerberos {
 
     /** Whether the master's own token ends with its maximum lifetime, as far as this node's yarn-site.xml shows. */
     static boolean masterTokenExpires(Configuration hadoop) {
-        return UserGroupInformation.isSecurityEnabled()
-                && !hadoop.getBoolean("yarn.resourcemanager.proxy-user-privileges.enabled", false);
+        return SecurityUtil.getAuthenticationMethod(hadoop) != AuthenticationMethod.SIMPLE
+                && !hadoop.getBoolean(REPLACES_TOKENS, false);
+    }
+
+    /** Refuses a cluster that would end at the master's first restart after seven days. A mounted folder needs no token. */
+    static void checkMasterToken(Path folder, Configuration hadoop) {
+        if (masterTokenExpires(hadoop) && !"file".equals(folder.toUri().getScheme())) {
+            throw new Refusal("YARN could not restart the application master once its delegation token has expired, by default "
+                    + "after seven days, and would end the cluster; set '" + REPLACES_TOKENS + "' to true in the yarn-site.xml "
+                    + "of the ResourceManager, of the nodes and of this machine");
+        }
     }
 
     /** Logs in if Hadoop asks for Kerberos. Call it before any other use of Hadoop, which reads krb5.conf only once. */

@@ -6,6 +6,8 @@ import static org.junit.Assert.assertTrue;
 
 import java.io.File;
 import java.util.TreeMap;
+import org.apache.hadoop.conf.Configuration;
+import org.apache.hadoop.fs.Path;
 import org.junit.Test;
 
 /** Which files containers get, and where they look for them. */
@@ -31,6 +33,20 @@ public class KerberosTest {
         Kerberos kerberos = read(LOGIN + ON_NODES + "yarn.security.kerberos.ship-local-keytab: false");
         assertEquals("{}", kerberos.files().toString());
         assertEquals("{HOLDFAST_SECURITY__KERBEROS__LOGIN__KEYTAB=/keys/a.keytab}", kerberos.variables().toString());
+    }
+
+    @Test
+    public void aStartIsRefusedOnlyIfTheMastersFilesNeedATokenThatExpires() {
+        String key = "yarn.resourcemanager.proxy-user-privileges.enabled";
+        Path folder = new Path("hdfs://prod/holdfast");
+        Configuration hadoop = new Configuration(false);
+        Kerberos.checkMasterToken(folder, hadoop);
+        hadoop.set("hadoop.security.authentication", "kerberos");
+        String message = assertThrows(Refusal.class, () -> Kerberos.checkMasterToken(folder, hadoop)).getMessage();
+        assertTrue(message, message.contains(key));
+        Kerberos.checkMasterToken(new Path("file:///shared/holdfast"), hadoop);
+        hadoop.setBoolean(key, true);
+        Kerberos.checkMasterToken(folder, hadoop);
     }
 
     @Test
