@@ -116,14 +116,17 @@ impl BulkFlusher<'_> {
     async fn request(&mut self, count: usize) -> Result<Option<Vec<ItemOutcome>>, BulkError> {
         self.pending.make_contiguous();
         let actions = &self.pending.as_slices().0[..count];
-        let holders = self.rollovers.locate(&mut self.client, actions).await?;
-        let steps = self.steps(actions, holders);
-        let mut body = Vec::new();
-        for step in &steps {
-            self.table
-                .layout
-                .write(&mut body, &actions[step.action], step, self.add_action);
+        let located = self.rollovers.locate(&mut self.client, actions).await;
+        if let Err(BulkError::Loss(_)) = &located {
+            // The next attempt could not tell a second document from the key's own.
+            let deletes = self.rollovers.stray_deletes(actions);
+            if !deletes.is_empty() {
+                let body = self.body(actions, &deletes);
+                self.client.send(body.into(), deletes.len()).await?;
+            }
         }
+        let steps = self.steps(actions, located?);
+        let body = self.body(actions, &steps);
         let sent = self.client.send(body.into(), steps.len()).await;
         if self.table.layout.has_key() && matches!(sent, Err(BulkError::Unavailable(_))) {
             self.rollovers.miss_answer(actions, &steps);
@@ -145,6 +148,15 @@ impl BulkFlusher<'_> {
             }
         }
         Ok(Some(outcomes))
+    }
+
+    fn body(&self, actions: &[BulkAction], steps: &[BulkStep]) -> Vec<u8> {
+        let mut body = Vec::new();
+        for step in steps {
+            let layout = &self.table.layout;
+            layout.write(&mut body, &actions[step.action], step, self.add_action);
+        }
+        body
     }
 
     /// `holders` has for each action the indexes that take the place of its alias.

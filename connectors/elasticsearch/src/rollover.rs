@@ -1,6 +1,9 @@
 //! Finds the documents that a rollover has left in the older indexes of an alias. The server sends every change to the alias's
 //! write index, where an update would make a second document and a delete would miss.
 //!
+//! A change blocks the job if its document is only in an index that may not be changed in place: one that has left the alias, or
+//! the source of what may be a reindex.
+//!
 //! An alias is recognised by the index that a response names, so a table on a plain index costs no further request.
 
 use super::client::{BulkClient, BulkError, BulkItem};
@@ -26,18 +29,39 @@ const MISSED: &str = "changes that missed their document in an older index of an
 const READ_ONLY: &str =
     "changes that a read-only index of an alias refused, so that it keeps an outdated document";
 
+const LEFT_ALIAS: &str = "changes whose outdated document stays in an index that has left its alias";
+const UNNUMBERED: &str = "changes in an older index of an alias whose write index has no rollover's number";
+
 /// A name for which the server has written to an index of another name.
 #[derive(Default)]
 struct KnownAlias {
     /// That index. An ingest pipeline can choose one too, and then nothing is listed.
     answered: String,
     write_index: Option<String>,
+    /// Its other indexes.
     older: Vec<String>,
+    /// The indexes that have left it, and whose names show that its rollovers have made them.
+    former: Vec<String>,
     /// The `index_routing` of the alias, by index.
     routings: HashMap<String, String>,
     /// Why some indexes that it has written to before cannot be searched.
     unsearched: Option<String>,
     listed_ms: u64,
+}
+
+impl KnownAlias {
+    /// Whether a key's document can be in another index than the write index.
+    fn has_other_indexes(&self) -> bool {
+        !self.older.is_empty() || !self.former.is_empty()
+    }
+}
+
+/// What an index is to an alias.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum IndexRole {
+    Older,
+    Former,
+    Write,
 }
 
 /// The aliases that one subtask writes to.
@@ -53,17 +77,49 @@ pub(super) struct Rollovers<'a> {
     read_only: HashSet<String>,
 }
 
-/// Whether a rollover has named this index. A reindex also changes an alias's write index, but then removes the older one.
+/// Whether a rollover may have named this index. A reindex also changes an alias's write index, but then removes the older one.
 fn is_numbered(index: &str) -> bool {
     index
         .rsplit_once('-')
         .is_some_and(|(_, number)| number.len() == 6 && number.bytes().all(|byte| byte.is_ascii_digit()))
 }
 
-/// Whether a rollover has created this index. A date such as `-202401` is no rollover's number.
+/// The name that an index shares with its predecessors, and its rollover's number: `logs` and 2 for `logs-000002` and for
+/// `logs-2025.01.31-000002`. A date such as `-202401` is no such number.
+fn rollover_name(index: &str) -> Option<(&str, usize)> {
+    let (name, number) = index.rsplit_once('-')?;
+    let is_date = |text: &str| text.contains('.') && text.chars().all(|c| c == '.' || c.is_ascii_digit());
+    let without_date = name.rsplit_once('-').filter(|(_, last)| is_date(last));
+    let number = Some(number).filter(|number| is_numbered(index) && number.starts_with('0'))?;
+    Some((without_date.map_or(name, |(name, _)| name), number.parse().ok()?))
+}
+
+/// Whether a rollover has created this index.
 fn has_predecessor(index: &str) -> bool {
-    let number = index.rsplit('-').next().unwrap_or_default();
-    is_numbered(index) && number.starts_with('0') && number > "000001"
+    rollover_name(index).is_some_and(|(_, number)| number > 1)
+}
+
+/// The predecessors of the write index that are not among the alias's `members`, as far as the user may list them.
+async fn former_indexes(
+    client: &mut BulkClient<'_>,
+    write_index: &str,
+    members: &[&String],
+) -> Result<Vec<String>, BulkError> {
+    let Some((name, number)) = rollover_name(write_index).filter(|(_, number)| *number > members.len())
+    else {
+        return Ok(Vec::new());
+    };
+    let response = read(client, &[&format!("{name}-*"), "_alias"], None).await?;
+    let response = response.unwrap_or_default();
+    let is_former = |index: &&String| {
+        let is_earlier = rollover_name(index).is_some_and(|other| other.0 == name && other.1 < number);
+        is_earlier && !members.contains(index)
+    };
+    let indexes = response
+        .as_object()
+        .into_iter()
+        .flat_map(|indexes| indexes.keys());
+    Ok(indexes.filter(is_former).cloned().collect())
 }
 
 /// What the lookups of a request have found.
@@ -111,6 +167,20 @@ impl<'a> Rollovers<'a> {
             || (self.unanswered.contains(&action.target) && write_index == Some(index))
     }
 
+    /// The deletes of the documents that this flush has created for these actions before it knew of their index.
+    pub(super) fn stray_deletes(&self, actions: &[BulkAction]) -> Vec<BulkStep> {
+        let delete = |(position, action): (usize, &BulkAction)| {
+            let index = self.strays.get(&action.target)?;
+            Some(BulkStep {
+                action: position,
+                operation: BulkOperation::Delete,
+                index: Some(index.clone()),
+                routing: self.routing(action, index),
+            })
+        };
+        actions.iter().enumerate().filter_map(delete).collect()
+    }
+
     /// The routing with which the action's alias writes to this index.
     pub(super) fn routing(&self, action: &BulkAction, index: &str) -> Option<String> {
         self.aliases.get(&action.index)?.routings.get(index).cloned()
@@ -155,18 +225,36 @@ impl<'a> Rollovers<'a> {
         let mut holders: Vec<Vec<String>> = vec![Vec::new(); actions.len()];
         let mut is_outdated = false;
         // The write index is the last of each action.
-        let mut lookups: Vec<(usize, &String, bool)> = Vec::new();
+        let mut lookups: Vec<(usize, &String, IndexRole)> = Vec::new();
         for (position, action) in actions.iter().enumerate() {
             if let Some(alias) = self
                 .aliases
                 .get(&action.index)
-                .filter(|alias| !alias.older.is_empty())
+                .filter(|alias| alias.has_other_indexes())
             {
-                lookups.extend(alias.older.iter().map(|index| (position, index, true)));
-                lookups.extend(alias.write_index.iter().map(|index| (position, index, false)));
+                lookups.extend(
+                    alias
+                        .older
+                        .iter()
+                        .map(|index| (position, index, IndexRole::Older)),
+                );
+                lookups.extend(
+                    alias
+                        .former
+                        .iter()
+                        .map(|index| (position, index, IndexRole::Former)),
+                );
+                lookups.extend(
+                    alias
+                        .write_index
+                        .iter()
+                        .map(|index| (position, index, IndexRole::Write)),
+                );
             }
         }
         lookups.retain(|&(_, index, _)| !self.read_only.contains(index));
+        // By the action's position, an index that has its document, unless the write index has it too.
+        let mut elsewhere: BTreeMap<usize, (&String, IndexRole)> = BTreeMap::new();
         // By the name of the alias.
         let mut refusals: BTreeMap<&str, String> = BTreeMap::new();
         for chunk in lookups.chunks(LOOKUPS_PER_REQUEST_MAX) {
@@ -190,7 +278,7 @@ impl<'a> Rollovers<'a> {
                 }
             };
             let documents = response["docs"].as_array().into_iter().flatten();
-            for (&(position, index, is_older), document) in chunk.iter().zip(documents) {
+            for (&(position, index, role), document) in chunk.iter().zip(documents) {
                 let failure = |kind: &str| format!("cannot read the index '{index}': {kind}");
                 match document["error"]["type"].as_str() {
                     None => {}
@@ -202,10 +290,21 @@ impl<'a> Rollovers<'a> {
                     }
                     Some(kind) => return Err(BulkError::Unavailable(failure(kind))),
                 }
-                if document["found"] == true && (is_older || !holders[position].is_empty()) {
+                if document["found"] != true {
+                    continue;
+                }
+                if role == IndexRole::Older || (role == IndexRole::Write && !holders[position].is_empty()) {
                     holders[position].push(index.clone());
                 }
+                if role != IndexRole::Write {
+                    elsewhere.entry(position).or_insert((index, role));
+                } else if !self.is_stray(&actions[position], index) {
+                    elsewhere.remove(&position);
+                }
             }
+        }
+        for (position, (index, role)) in elsewhere {
+            self.check_holder(&actions[position], index, role)?;
         }
         for (name, refusal) in refusals {
             self.warn(&refusal);
@@ -214,6 +313,40 @@ impl<'a> Rollovers<'a> {
             }
         }
         Ok(Lookups { holders, is_outdated })
+    }
+
+    /// Blocks at a change whose document is in this index and not in the write index, unless a rollover has left it in the alias.
+    fn check_holder(&self, action: &BulkAction, index: &str, role: IndexRole) -> Result<(), BulkError> {
+        let name = &action.index;
+        let alias = self.aliases.get(name);
+        let write_index = alias
+            .and_then(|alias| alias.write_index.as_deref())
+            .unwrap_or_default();
+        let subject = || {
+            let id = action.id.as_deref().unwrap_or_default();
+            format!(
+                "{}: the document '{id}' has changed, and is in the index '{index}'",
+                self.table
+            )
+        };
+        if role == IndexRole::Former {
+            let message = format!(
+                "{}, which has left the alias '{name}'; add it to the alias, and set is_write_index for '{write_index}'. \
+                 Otherwise that index keeps its outdated documents, and updates go to the write index",
+                subject()
+            );
+            return self.block_unless_accepted(LEFT_ALIAS, index, message);
+        }
+        if action.operation == BulkOperation::Delete || is_numbered(write_index) {
+            return Ok(());
+        }
+        let message = format!(
+            "{}, but the write index '{write_index}' has no rollover's number, such as -000002. If '{index}' is being \
+             reindexed, remove it from the alias '{name}', because the copy could miss the change. Otherwise each document \
+             changes in the index that has it, which is right after a rollover",
+            subject()
+        );
+        self.block_unless_accepted(UNNUMBERED, write_index, message)
     }
 
     /// Learns from a response. Returns whether its request must be repeated, because an alias has rolled over before it, or
@@ -252,7 +385,7 @@ impl<'a> Rollovers<'a> {
             let before = self.aliases.get(name).and_then(|alias| alias.write_index.clone());
             let alias = self.list(client, name).await?;
             index.clone_into(&mut alias.answered);
-            must_repeat |= alias.write_index != before && !alias.older.is_empty();
+            must_repeat |= alias.write_index != before && alias.has_other_indexes();
         }
         if !must_repeat {
             self.check_misses(actions, steps, items)?;
@@ -329,28 +462,27 @@ impl<'a> Rollovers<'a> {
             .filter_map(|(index, entry)| Some((index, entry["aliases"].get(name)?)))
             .collect();
         let writes = members.iter().find(|(_, alias)| alias["is_write_index"] == true);
-        let write_index = writes.map(|&(index, _)| index.clone());
-        // An index outside the alias may be an archive, so it is left alone. The number shows a rollover after a restart too.
-        if let [(index, _)] = members[..]
-            && write_index.is_none()
-            && has_predecessor(index)
-        {
-            unsearched = Some(format!(
-                "the alias '{name}' lacks is_write_index, so a rollover removes the old index from it; set is_write_index for \
-                 '{index}', and add the older indexes to the alias"
-            ));
-        }
-        let is_older = |index: &String| write_index.as_ref().is_some_and(|other| other != index);
-        let mut older: Vec<String> = members
-            .iter()
-            .map(|&(index, _)| index.clone())
-            .filter(is_older)
-            .collect();
-        if !older.is_empty() && !write_index.as_deref().is_some_and(is_numbered) {
-            unsearched = Some(format!(
-                "the write index of the alias '{name}' has no rollover's number, such as -000002"
-            ));
-            older.clear();
+        let only = members.first().filter(|_| members.len() == 1);
+        let write_index = writes.or(only).map(|&(index, _)| index.clone());
+        let indexes: Vec<&String> = members.iter().map(|&(index, _)| index).collect();
+        let mut older = Vec::new();
+        let mut former = Vec::new();
+        if let Some(write_index) = &write_index {
+            older.extend(
+                indexes
+                    .iter()
+                    .copied()
+                    .filter(|index| *index != write_index)
+                    .cloned(),
+            );
+            former = former_indexes(client, write_index, &indexes).await?;
+            // The server leaves out the indexes for which the user has no privilege.
+            if writes.is_none() && former.is_empty() && has_predecessor(write_index) {
+                unsearched = Some(format!(
+                    "the alias '{name}' lacks is_write_index, so a rollover removes the old index from it; set is_write_index \
+                     for '{write_index}', and add the older indexes to the alias"
+                ));
+            }
         }
         if let Some(reason) = &unsearched {
             self.warn(reason);
@@ -358,11 +490,20 @@ impl<'a> Rollovers<'a> {
         let routings = members
             .iter()
             .filter_map(|&(index, alias)| Some((index.clone(), alias["index_routing"].as_str()?.to_owned())));
+        let mut routings: HashMap<String, String> = routings.collect();
+        if let Some(routing) = write_index
+            .as_ref()
+            .and_then(|index| routings.get(index))
+            .cloned()
+        {
+            routings.extend(former.iter().map(|index| (index.clone(), routing.clone())));
+        }
         let listed_ms = self.context.clock.now_ms();
         let alias = self.aliases.entry(name.to_owned()).or_default();
         alias.write_index = write_index;
         alias.older = older;
-        alias.routings = routings.collect();
+        alias.former = former;
+        alias.routings = routings;
         alias.unsearched = unsearched;
         alias.listed_ms = listed_ms;
         Ok(alias)

@@ -359,7 +359,9 @@ fn an_alias_that_has_rolled_over_without_is_write_index_gets_a_warning() {
         let server = MockSearchServer::start(replies, None);
         let mut sink = TestWriter::keyed(&server, &[]);
         sink.write("+1=b").checkpoint().unwrap();
-        assert_eq!(server.summary(), ["update i/1=b", "GET /_alias/i"]);
+        let listings = if index == "i-000002" { 2 } else { 1 };
+        let requests = ["update i/1=b", "GET /_alias/i", "GET /i-*/_alias"];
+        assert_eq!(server.summary(), requests[..=listings]);
         let warnings = sink.context.warnings.list();
         assert_eq!(warnings.len(), expected, "{index}: {alias}");
         for warning in warnings {
@@ -370,16 +372,89 @@ fn an_alias_that_has_rolled_over_without_is_write_index_gets_a_warning() {
 }
 
 #[test]
-fn during_a_reindex_a_change_goes_to_the_write_index() {
-    let replies = [
-        items(&[answered("i_v2", 201, "created")]),
-        reply(json!({"i_v1": {"aliases": {"i": {}}}, "i_v2": {"aliases": {"i": {"is_write_index": true}}}})),
-    ];
-    let server = MockSearchServer::start(replies, None);
-    let mut sink = TestWriter::keyed(&server, &[]);
-    sink.write("+1=b").checkpoint().unwrap();
-    assert_eq!(server.summary(), ["update i/1=b", "GET /_alias/i"]);
-    assert_eq!(sink.warnings(), [1]);
+fn behind_an_unnumbered_write_index_an_update_of_an_older_document_blocks_until_it_is_accepted() {
+    let start = |result: &str, found: [bool; 2]| {
+        let members =
+            json!({"i_v1": {"aliases": {"i": {}}}, "i_v2": {"aliases": {"i": {"is_write_index": true}}}});
+        let replies = [
+            items(&[answered("i_v2", 200, result)]),
+            reply(members),
+            lookups(&found),
+        ];
+        MockSearchServer::start(replies, None)
+    };
+    for (change, result, found, expected) in [
+        ("+1=b", "created", [false, true], "update i/1=b"),
+        // A reindex has copied the document.
+        (
+            "+1=b",
+            "updated",
+            [true, true],
+            "update i_v1/1=b, update i_v2/1=b",
+        ),
+        ("-1=b", "not_found", [true, false], "delete i_v1/1="),
+    ] {
+        let server = start(result, found);
+        TestWriter::keyed(&server, &[])
+            .write(change)
+            .checkpoint()
+            .unwrap();
+        assert_eq!(server.summary()[3..], [expected]);
+    }
+    let server = start("created", [true, true]);
+    let error = TestWriter::keyed(&server, &[])
+        .write("+1=b")
+        .checkpoint()
+        .unwrap_err();
+    assert_eq!(server.summary()[3..], ["delete i_v2/1="]);
+    let server = start("created", [true, true]);
+    TestWriter::accepting(&server, 1, &error)
+        .write("+1=b")
+        .checkpoint()
+        .unwrap();
+    assert_eq!(server.summary()[3..], ["update i_v1/1=b, delete i_v2/1="]);
+}
+
+#[test]
+fn a_change_whose_document_has_left_the_alias_blocks_until_it_is_accepted() {
+    const WRITE_INDEX: &str = "i-2025.02.01-000002";
+    let start = |result: &str, found: [bool; 2]| {
+        let replies = [
+            items(&[answered(WRITE_INDEX, 200, result)]),
+            reply(json!({WRITE_INDEX: {"aliases": {"i": {}}}})),
+            reply(json!({"i-2025.01.01-000001": {}, WRITE_INDEX: {}, "i-other-000001": {}})),
+            lookups(&found),
+        ];
+        MockSearchServer::start(replies, None)
+    };
+    // A new key, and a document that was copied.
+    for (result, found) in [("created", [false, true]), ("updated", [true, true])] {
+        let server = start(result, found);
+        TestWriter::keyed(&server, &[])
+            .write(">1=b")
+            .checkpoint()
+            .unwrap();
+        assert_eq!(
+            server.summary()[2..],
+            ["GET /i-*/_alias", "POST /_mget", "update i/1=b"]
+        );
+    }
+    let server = start("created", [true, true]);
+    let error = TestWriter::keyed(&server, &[])
+        .write("+1=b")
+        .checkpoint()
+        .unwrap_err();
+    assert!(
+        error.message.contains("'i-2025.01.01-000001', which has left"),
+        "{error}"
+    );
+    assert_eq!(server.summary()[4..], [format!("delete {WRITE_INDEX}/1=")]);
+    let server = start("created", [true, true]);
+    TestWriter::accepting(&server, 1, &error)
+        .write("+1=b")
+        .checkpoint()
+        .unwrap();
+    assert_eq!(server.summary()[4..], ["update i/1=b"]);
 }
 
 #[test]
