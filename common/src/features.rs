@@ -22,8 +22,17 @@ pub const LOSSES: u32 = 6;
 /// From this level on a Kafka position records a sweep of its table. Below it, what a sweep would repair is a loss.
 pub const KAFKA_SWEEPS: u32 = 6;
 
+/// From this level on the position of a monitored file has its first row below a header that no option announces.
+pub const FIRST_ROWS: u32 = 6;
+
 /// From this level on a `jdbc` scan reads in the order of a key, and its position has that key and the table's schema.
 pub const SCAN_KEYS: u32 = 6;
+
+/// From this level on the state of a `jdbc` sink has the styles in which its keys are spelled.
+pub const KEY_STYLES: u32 = 6;
+
+/// From this level on a checkpoint has the state of a lookup join's table, such as its schema.
+pub const LOOKUP_STATES: u32 = 6;
 
 /// The version that a checkpoint's manifest names in a cluster at this level. A coordinator refuses the manifests of later
 /// versions, so during a rolling upgrade a newer leader names the version that the others still run.

@@ -506,6 +506,10 @@ impl Lookup for Redacting<Box<dyn Lookup>> {
     fn poll_result(&mut self) -> ConnectorResult<Option<LookupResult>> {
         self.resolved.redact(self.inner.poll_result())
     }
+
+    fn state(&self) -> Option<Vec<u8>> {
+        self.inner.state()
+    }
 }
 
 #[deny(clippy::missing_trait_methods)]

@@ -207,6 +207,8 @@ pub struct LookupContext {
     pub clock: SharedClock,
     /// For when an answer has come.
     pub wake: Wake,
+    /// The [`Lookup::state`] of a lookup of the same table in the restored checkpoint.
+    pub restored: Option<Vec<u8>>,
 }
 
 /// Asks a table as it is now, for one batch of keys at a time. No call waits.
@@ -222,6 +224,11 @@ pub trait Lookup: Send {
     /// # Errors
     /// The attempt fails.
     fn poll_result(&mut self) -> Result<Option<LookupResult>, ConnectorError>;
+
+    /// A little state that is the same for all lookups of the table, in the connector's own versioned form.
+    fn state(&self) -> Option<Vec<u8>> {
+        None
+    }
 }
 
 /// The answer of a [`Lookup`].
@@ -641,7 +648,8 @@ pub struct SinkContext {
     pub feature_level: u32,
     /// Decides about rows that cannot be written.
     pub rejections: Arc<Rejections>,
-    /// A writer whose rows are visible at once sends nothing while this is not valid.
+    /// A writer whose rows are visible at once sends nothing while this is not valid, and overwrites no key unless it is
+    /// confirmed.
     pub lease: WriteLease,
     /// Whether the table may be ahead of the writer's rows until [`SinkWriter::end_replay`]. Only jobs with a sink that
     /// has [`ConnectorDescriptor::has_constraints`] track that.

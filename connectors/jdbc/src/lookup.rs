@@ -8,11 +8,11 @@ use arrow::array::{Array, ArrayRef};
 use holdfast_common::clock::SharedClock;
 use holdfast_dataflow::connector::{ConnectorError, Lookup, LookupContext, LookupResult};
 use holdfast_dataflow::options::Options;
-use holdfast_sql_client::{Error, LookupClient, SqlDialect, TextRows};
+use holdfast_sql_client::{Error, LookupClient, SqlDialect, TableLocation, TextRows};
 use std::collections::HashMap;
 use std::sync::Arc;
 use tokio::sync::mpsc::error::TryRecvError;
-use tokio::sync::mpsc::{self};
+use tokio::sync::{mpsc, watch};
 use tokio_util::task::AbortOnDropHandle;
 
 /// The options `lookup.*`.
@@ -60,6 +60,8 @@ pub(super) struct JdbcLookup {
     /// One question at a time bounds both.
     keys: mpsc::UnboundedSender<TextRows>,
     answers: mpsc::UnboundedReceiver<Result<Vec<TextRows>, Error>>,
+    /// The table that the answers are from.
+    location: watch::Receiver<Option<TableLocation>>,
     _task: AbortOnDropHandle<()>,
 }
 
@@ -73,6 +75,8 @@ impl JdbcLookup {
         let (keys, mut requested) = mpsc::unbounded_channel();
         let (answer, answers) = mpsc::unbounded_channel();
         let (table, columns, key) = (source.table.clone(), source.columns.clone(), key.to_vec());
+        let first_location = context.restored.as_deref().and_then(TableLocation::decode);
+        let (located, location) = watch::channel(first_location.clone());
         let task = holdfast_runtime::io_pool::spawn_owned(move || async move {
             let reply = |result| {
                 // A subtask that is gone ends this task too.
@@ -87,11 +91,19 @@ impl JdbcLookup {
                 key_text(&mut text, &value, 0, dialect).ok().map(|()| text)
             };
             let work = async {
-                let mut client =
-                    LookupClient::open(&table.remote, &key, &columns, &normalize_key, options.retries_max)
-                        .await?;
+                let mut client = LookupClient::open(
+                    &table.remote,
+                    &key,
+                    &columns,
+                    &normalize_key,
+                    options.retries_max,
+                    first_location,
+                )
+                .await?;
                 while let Some(keys) = requested.recv().await {
-                    reply(Ok(client.find(&keys).await?));
+                    let found = client.find(&keys).await?;
+                    located.send_replace(client.location().cloned());
+                    reply(Ok(found));
                 }
                 Ok(())
             };
@@ -104,6 +116,7 @@ impl JdbcLookup {
             request: None,
             keys,
             answers,
+            location,
             _task: task,
         }
     }
@@ -188,5 +201,9 @@ impl Lookup for JdbcLookup {
             request.known[number] = Some(rows);
         }
         self.found(&request).map(Some)
+    }
+
+    fn state(&self) -> Option<Vec<u8>> {
+        self.location.borrow().as_ref().map(TableLocation::encode)
     }
 }

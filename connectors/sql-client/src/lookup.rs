@@ -46,7 +46,8 @@ pub struct LookupClient<'a> {
 }
 
 impl<'a> LookupClient<'a> {
-    /// Connects and checks the table. A statement is repeated `retries_max` times at most.
+    /// Connects and checks the table, which is at `first_location` if an earlier attempt has found it. A statement is repeated
+    /// `retries_max` times at most.
     ///
     /// # Errors
     /// At the first failure, so that a wrong address or name is reported at once.
@@ -56,6 +57,7 @@ impl<'a> LookupClient<'a> {
         columns: &'a [usize],
         normalize_key: NormalizeKey<'a>,
         retries_max: u32,
+        first_location: Option<TableLocation>,
     ) -> Result<Self, Error> {
         let mut client = Self {
             table,
@@ -63,7 +65,7 @@ impl<'a> LookupClient<'a> {
             columns,
             normalize_key,
             retries_max,
-            first_location: None,
+            first_location,
             session: None,
         };
         let connection = SqlConnection::open(table, LABEL).await?;
@@ -73,6 +75,12 @@ impl<'a> LookupClient<'a> {
         with_timeout(client.deadline(), client.probe(&mut session, &nulls, &[0])).await?;
         client.session = Some(session);
         Ok(client)
+    }
+
+    /// The table that it reads, if that depends on a search path.
+    #[must_use]
+    pub fn location(&self) -> Option<&TableLocation> {
+        self.first_location.as_ref()
     }
 
     fn deadline(&self) -> Duration {

@@ -227,6 +227,7 @@ fn a_lookup_finds_one_row_for_each_key_and_the_same_one_again() {
     let context = LookupContext {
         clock: clock(),
         wake: Wake::default(),
+        restored: None,
     };
     let mut lookup = FakerSource(Arc::new(faker)).lookup(&[1], context).unwrap();
     let keys = Int32Array::from(vec![Some(7), None, Some(8), Some(7)]);

@@ -28,6 +28,16 @@ pub struct LookupJoinSpec {
 }
 
 impl LookupJoinSpec {
+    /// The beginning of the uids of lookup joins.
+    pub const KIND: &str = "lookup-join";
+
+    /// A digest that is equal for lookups of the same table, also in another script.
+    #[must_use]
+    pub fn table_id(&self) -> String {
+        let identity = TableIdentity::of(&self.table);
+        digest((identity.locations.iter().chain(&identity.search_path)).map(String::as_str))
+    }
+
     fn line(&self, table: &str, keys: &str, table_keys: &str) -> String {
         let kind = match (self.collects, self.outer) {
             (true, _) => "collect",
@@ -42,7 +52,7 @@ impl LookupJoinSpec {
 
 impl OperatorProperties for LookupJoinSpec {
     fn kind(&self) -> &'static str {
-        "lookup-join"
+        Self::KIND
     }
 
     fn name(&self) -> String {

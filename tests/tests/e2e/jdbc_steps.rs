@@ -186,6 +186,7 @@ pub fn lookup_in(table: &TableSpec, keys: &[usize]) -> Result<Box<dyn Lookup>> {
     let context = LookupContext {
         clock: Arc::new(SystemClock),
         wake: Wake::default(),
+        restored: None,
     };
     Ok(holdfast_connectors::registry()
         .source(table)?

@@ -137,6 +137,8 @@ pub struct VertexRestore {
     pub parts: Vec<(u32, SubtaskState)>,
     /// The states of the former subtasks of its sink, whichever vertex those were in.
     pub sink: Vec<OperatorState>,
+    /// What the former subtasks of lookup joins have stored of their tables, whichever vertices those were in.
+    pub lookups: Vec<Vec<u8>>,
     /// The job's sources had ended, and only its sinks have work left.
     pub has_ended: bool,
 }

@@ -1,13 +1,14 @@
 //! Finds each vertex of a plan in a checkpoint, which another script or another parallelism may have chained differently. Pure.
 //!
 //! A stateful operator reads a table or an exchange, so it is the first of its vertex and the only one there. A sink is the
-//! exception: it may have state too, and may have been chained to any vertex.
+//! exception: it may have state too, and may have been chained to any vertex. So may a lookup join, whose state belongs to its
+//! table and not to its uid.
 
 use super::api::VertexRestore;
 use crate::operators::{END_WATERMARK, NO_WATERMARK};
 use holdfast_dataflow::compatibility::StateMapping;
 use holdfast_dataflow::graph::{JobGraph, OperatorNode, Vertex};
-use holdfast_dataflow::operator::{OperatorSpec, StateReuse};
+use holdfast_dataflow::operator::{LookupJoinSpec, OperatorSpec, StateReuse};
 use holdfast_proto::snapshot::OperatorState;
 
 /// Why a checkpoint cannot restore a vertex. Each variant names the operator and its vertex.
@@ -117,6 +118,33 @@ pub fn take_sink_states(
     states
 }
 
+fn is_lookup(uid: &str) -> bool {
+    uid.starts_with(LookupJoinSpec::KIND)
+}
+
+/// The checkpoint's other vertices with lookup joins, unless the `former` vertex had all those of this one.
+#[must_use]
+pub fn former_lookup_vertices(stored: &[&[String]], vertex: &Vertex, former: Option<usize>) -> Vec<usize> {
+    let in_former = former.map_or(&[][..], |index| stored[index]);
+    let mut own = vertex.chain.iter().filter(|node| is_lookup(&node.uid));
+    if own.all(|node| in_former.contains(&node.uid)) {
+        return Vec::new();
+    }
+    let others = (0..stored.len()).filter(|index| Some(*index) != former);
+    others
+        .filter(|index| stored[*index].iter().any(|uid| is_lookup(uid)))
+        .collect()
+}
+
+/// Removes the states of lookup joins from the parts of a former vertex, for [`VertexRestore::lookups`].
+pub fn take_lookup_states(former: &mut VertexRestore) -> Vec<Vec<u8>> {
+    let operators = former.parts.iter_mut().flat_map(|(_, part)| &mut part.operators);
+    operators
+        .filter(|state| is_lookup(&state.uid) && !state.operator.is_empty())
+        .map(|state| std::mem::take(&mut state.operator).to_vec())
+        .collect()
+}
+
 /// Makes the parts of [`former_vertex`] those of the vertex.
 pub fn adapt(
     restored: &mut VertexRestore,
@@ -126,6 +154,8 @@ pub fn adapt(
 ) {
     let of_sink = take_sink_states(restored, vertex, mapping);
     restored.sink.extend(of_sink);
+    let of_lookups = take_lookup_states(restored);
+    restored.lookups.extend(of_lookups);
     let Some(mapping) = mapping else {
         // What other vertices have now is theirs; what no operator has is refused when the task is built.
         let others = graph.vertices.iter().filter(|other| other.id != vertex.id);

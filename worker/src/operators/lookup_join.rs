@@ -1,5 +1,5 @@
-//! A lookup join: enriches each row with the current content of a table. It has no state: a barrier waits until the lookups
-//! of the rows before it have completed.
+//! A lookup join: enriches each row with the current content of a table. It stores no rows: a barrier waits until the lookups
+//! of the rows before it have completed. A checkpoint has only the [`Lookup::state`] of its table.
 //!
 //! Lookups are made for one batch at a time, and rows keep their order and their kinds. While a lookup is pending, the task
 //! waits without blocking its slot thread.
@@ -19,12 +19,13 @@ use super::{
     Collector, FailedRows, Operator, OperatorError, OperatorPoll, RuntimeProperties, batch_of, fan_out,
 };
 use crate::flow::debloat::WaitReason;
-use crate::state::KeyedState;
+use crate::state::{KeyedState, StateError};
 use arrow::array::{ArrayRef, ListArray, StructArray, UInt32Array, new_null_array};
 use arrow::buffer::OffsetBuffer;
 use arrow::compute::{take, take_arrays};
 use arrow::datatypes::{DataType, Field, Schema, SchemaRef};
 use arrow::record_batch::RecordBatch;
+use holdfast_common::features::LOOKUP_STATES;
 use holdfast_dataflow::connector::{ConnectorError, Lookup, LookupResult};
 use holdfast_dataflow::connector::{LookupContext, SinkContext};
 use holdfast_dataflow::expr::RuntimeContext;
@@ -57,6 +58,8 @@ pub struct LookupJoin {
     /// Where retractions are counted, if their lookup must find the same values as before.
     warnings: Option<Arc<Warnings>>,
     failed_rows: Option<FailedRows>,
+    /// What precedes the [`Lookup::state`] in a checkpoint, and identifies its table. `None` below [`LOOKUP_STATES`].
+    state_prefix: Option<String>,
 }
 
 /// A row of the input, and a row that was found or none.
@@ -89,6 +92,7 @@ impl LookupJoin {
             retracts_by_key: false,
             warnings: None,
             failed_rows: None,
+            state_prefix: None,
         }
     }
 
@@ -268,6 +272,13 @@ impl Operator for LookupJoin {
         !self.waiting.is_empty()
     }
 
+    fn before_capture(&mut self) -> Result<Vec<u8>, StateError> {
+        let stored = self.state_prefix.as_ref().zip(self.lookup.state());
+        Ok(stored.map_or_else(Vec::new, |(prefix, state)| {
+            [prefix.as_bytes(), &state[..]].concat()
+        }))
+    }
+
     fn drain(&mut self, out: &mut dyn Collector) -> Result<(), OperatorError> {
         let Some((mut found, input)) = self
             .found
@@ -290,12 +301,29 @@ impl Operator for LookupJoin {
 
 impl OperatorFactory for LookupJoinSpec {
     fn create(&self, context: OperatorContext<'_>) -> Result<Box<dyn Operator>, BuildError> {
-        let SinkContext { clock, wake, .. } = context.subtask;
+        let SinkContext {
+            clock,
+            wake,
+            feature_level,
+            ..
+        } = context.subtask;
+        let state_prefix = format!("{} ", self.table_id());
+        let restored = (context.lookup_states.iter())
+            .find_map(|stored| stored.strip_prefix(state_prefix.as_bytes()))
+            .map(<[u8]>::to_vec);
         let table = context.registry.source(&self.table)?;
-        let lookup = table.lookup(&self.table_keys, LookupContext { clock, wake })?;
+        let lookup = table.lookup(
+            &self.table_keys,
+            LookupContext {
+                clock,
+                wake,
+                restored,
+            },
+        )?;
         let mut join = LookupJoin::new(self, context.output.clone(), lookup)
             .with_rule(context.retractions, context.warnings);
         join.failed_rows = context.failed_rows;
+        join.state_prefix = (feature_level >= LOOKUP_STATES).then_some(state_prefix);
         Ok(Box::new(join.with_runtime_context(&context.runtime)))
     }
 }

@@ -39,6 +39,8 @@ pub struct OperatorContext<'a> {
     pub backend: &'a StateBackend,
     /// The state that the replaced job had later, if the operator holds the rows of an upsert table.
     pub later: Option<LaterState>,
+    /// See [`crate::engine::VertexRestore::lookups`].
+    pub lookup_states: &'a [Vec<u8>],
     /// The clock and random source of its expressions.
     pub runtime: RuntimeContext,
     pub registry: &'a dyn ConnectorRegistry,

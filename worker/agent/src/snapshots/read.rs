@@ -349,6 +349,8 @@ pub async fn fetch(
         })?;
         let mapping = state.mapping.clone();
         let of_sink = remap::former_sink_vertex(&stored, vertex, mapping.as_deref(), former);
+        let of_lookups = remap::former_lookup_vertices(&stored, vertex, former).into_iter();
+        let of_lookups: Vec<_> = of_lookups.map(|index| &manifest.vertices[index]).collect();
         let [former, of_sink] = [former, of_sink].map(|index| index.map(|index| &manifest.vertices[index]));
         let has_ended = manifest.is_preliminary && mapping.is_none();
         reads.push(async move {
@@ -360,6 +362,10 @@ pub async fn fetch(
             if let Some(of_sink) = of_sink {
                 let mut parts = fetch_vertex(objects, of_sink).await?;
                 restored.sink = remap::take_sink_states(&mut parts, vertex, mapping.as_deref());
+            }
+            for of_lookup in of_lookups {
+                let mut parts = fetch_vertex(objects, of_lookup).await?;
+                restored.lookups.extend(remap::take_lookup_states(&mut parts));
             }
             restored.has_ended = has_ended;
             Ok::<_, RestoreError>(restored)

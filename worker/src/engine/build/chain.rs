@@ -347,6 +347,9 @@ impl TaskBuilder<'_> {
             failed_rows: rejections.failed_rows(&node.uid),
             backend: &backend,
             later: self.later_state(node, cell, &backend)?,
+            lookup_states: (self.deployment.restore.as_ref())
+                .and_then(|state| state.vertices.get(&vertex.id))
+                .map_or(&[][..], |restored| &restored.lookups[..]),
             runtime,
             registry: &*self.env.registry,
             functions: self.deployment.functions.clone(),
