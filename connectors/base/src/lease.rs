@@ -10,6 +10,13 @@ use std::time::Duration;
 /// Short, because every sink waits for its lease once, at the attempt's start.
 const CHECK_INTERVAL: Duration = Duration::from_millis(5);
 
+/// Waits for [`WriteLease::is_confirmed`].
+pub async fn confirmation(lease: &WriteLease) {
+    while !lease.is_confirmed() {
+        tokio::time::sleep(CHECK_INTERVAL).await;
+    }
+}
+
 /// Runs `task` until it ends, or returns `None` as soon as the lease is not valid.
 pub async fn until_suspended<F: Future>(lease: &WriteLease, mut task: Pin<&mut F>) -> Option<F::Output> {
     let polled = poll_fn(|context| match lease.is_valid() {

@@ -66,6 +66,10 @@ impl AsyncTable for ElasticsearchTable {
         None
     }
 
+    fn needs_confirmed_lease(&self) -> bool {
+        self.layout.has_key()
+    }
+
     fn flush_policy(&self) -> FlushPolicy {
         self.flush
     }

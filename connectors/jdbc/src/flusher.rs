@@ -5,6 +5,7 @@ use super::json;
 use super::replay::ReplayConflicts;
 use super::table::JdbcTable;
 use holdfast_base::async_sink::{self, FlushQueue, Flusher, WriteObstacle, WriteReport};
+use holdfast_base::lease::confirmation;
 use holdfast_dataflow::connector::{ConnectorError, ConnectorErrorKind, SinkContext};
 use holdfast_dataflow::rejection::{RecordOrigin, Rejected};
 use holdfast_dataflow::warnings::REPLAY_CONFLICTS;
@@ -30,7 +31,8 @@ pub(super) async fn run(
 ) -> Result<(), ConnectorError> {
     let name = format!("{} {}", context.uid, context.subtask);
     let fence = super::table::fence(context.job, context.attempt, &name);
-    let subtask = SubtaskContext::new(table, context, queue.state());
+    let subtask = SubtaskContext::new(table, context);
+    queue.store_state(subtask.state_encoder());
     let flusher = JdbcFlusher {
         table,
         context,
@@ -267,6 +269,12 @@ impl JdbcFlusher<'_> {
     /// A flush may end before the change that completes or replaces a refused one, and another subtask may be about to write
     /// the row that it needs. Returns whether it has waited, so that another try may succeed.
     async fn wait_for_successors(&mut self, queue: &mut FlushQueue<ChangeBuffer>) -> bool {
+        // The other subtask writes nothing while the cluster has no leader, so the wait begins anew after that.
+        if !self.context.lease.is_confirmed() {
+            confirmation(&self.context.lease).await;
+            self.wait = None;
+            return true;
+        }
         let before = self.remaining();
         let position = self.position();
         let current = self.wait.filter(|wait| position < wait.position_end);
@@ -286,7 +294,7 @@ impl JdbcFlusher<'_> {
             self.accept(changes);
         }
         wait.left = deadline.saturating_duration_since(Instant::now());
-        self.wait = Some(wait);
+        self.wait = self.context.lease.is_confirmed().then_some(wait);
         true
     }
 

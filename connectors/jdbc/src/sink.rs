@@ -6,7 +6,7 @@ use super::key_hash;
 use super::table::{self, JdbcTable};
 use arrow::record_batch::RecordBatch;
 use holdfast_base::async_sink::{AsyncTable, BufferFill, FlushPolicy, FlushQueue};
-use holdfast_base::lease::until_suspended;
+use holdfast_base::lease::{confirmation, until_suspended};
 use holdfast_common::limits::BATCH_ROWS;
 use holdfast_dataflow::connector::{Changelog, ConnectorError, RowKind, SinkContext};
 use holdfast_dataflow::graph::TableSpec;
@@ -73,6 +73,11 @@ impl AsyncTable for JdbcSink {
 
     fn own_key(&self) -> Option<Vec<usize>> {
         None
+    }
+
+    /// A suspended transaction would keep its locks, so the client asks for the confirmation before it begins and commits.
+    fn needs_confirmed_lease(&self) -> bool {
+        false
     }
 
     fn flush_policy(&self) -> FlushPolicy {
@@ -142,11 +147,14 @@ impl AsyncTable for JdbcSink {
         let lease = context.lease.clone();
         let outcome = io_pool::block_on(TRUNCATE_TIMEOUT, move || async move {
             // A suspended transaction would keep its locks, also after its attempt has ended. So it is dropped and retried.
-            until_suspended(
-                &lease,
-                Box::pin(remote.truncate(&expected, sharing, fence, accept)).as_mut(),
-            )
-            .await
+            let truncation = async {
+                confirmation(&lease).await;
+                let may_commit = || lease.is_confirmed();
+                remote
+                    .truncate(&expected, sharing, fence, accept, may_commit)
+                    .await
+            };
+            until_suspended(&lease, Box::pin(truncation).as_mut()).await
         });
         outcome
             .map_err(|error| ConnectorError::io(format!("{self}: {error}")).caused_by(error))?

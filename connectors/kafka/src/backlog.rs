@@ -60,6 +60,10 @@ impl Backlog {
         self.bytes == 0
     }
 
+    pub(super) fn bytes(&self) -> usize {
+        self.bytes
+    }
+
     fn limit_bytes(&self) -> usize {
         self.limit.as_ref().map_or(self.bytes_max, BufferLimit::get)
     }

@@ -27,7 +27,7 @@ struct StatusState {
     is_empty_awaited: bool,
     /// Rows and calls that were rejected and are tried again.
     blocked_count: usize,
-    /// When the last of them was accepted.
+    /// When the last of them was accepted, or the sender last waited for its lease.
     resumed: Option<Instant>,
     flushed: CheckpointId,
     /// Transactions that no checkpoint has picked up yet.
@@ -93,6 +93,15 @@ impl SenderStatus {
         let mut state = self.lock();
         state.is_empty_awaited = !state.backlog.is_empty();
         state.is_empty_awaited
+    }
+
+    pub(super) fn backlog_bytes(&self) -> usize {
+        self.lock().backlog.bytes()
+    }
+
+    /// Lets timeouts count from now, as after a rejected row.
+    pub(super) fn restart_timeouts(&self) {
+        self.lock().resumed = Some(Instant::now());
     }
 
     /// Asks what becomes of a row. `is_blocked` is the caller's record of whether it is blocked.

@@ -19,6 +19,7 @@ use holdfast_dataflow::connector::{
     SinkWriter,
 };
 use holdfast_dataflow::rejection::{RecordOrigin, Rejected, RejectionAction};
+use holdfast_dataflow::write_lease::WriteLease;
 use holdfast_formats::MessageEncoder;
 use holdfast_kafka_client::put_headers;
 use holdfast_runtime::io_pool;
@@ -103,7 +104,10 @@ impl KafkaWriter {
             key_partitions.clone(),
             context.clone(),
         );
-        let lease = names.is_none().then(|| context.lease.clone());
+        let lease = names.is_none().then(|| match layout.changelog {
+            Changelog::Append => context.lease.clone(),
+            _ => changelog_lease(context.lease.clone(), status.clone()),
+        });
         let run = move || KafkaSender::new(shared.0, shared.1, shared.2, shared.3, names).run(commands_out);
         let sender = match lease {
             Some(lease) => Some(io_pool::spawn_owned(move || while_leased(lease, run()))),
@@ -307,6 +311,17 @@ impl KafkaWriter {
     }
 }
 
+/// A late change would replace a newer one, so the sender waits for a leader. That wait is no timeout of the brokers.
+fn changelog_lease(lease: WriteLease, status: Arc<SenderStatus>) -> WriteLease {
+    WriteLease::new(move || {
+        let is_confirmed = lease.is_confirmed();
+        if !is_confirmed {
+            status.restart_timeouts();
+        }
+        is_confirmed
+    })
+}
+
 /// A single row as an object of texts.
 fn as_json(row: &RecordBatch) -> Option<Vec<u8>> {
     let cells = holdfast_base::display::cells(row).ok()?.pop()?;
@@ -371,6 +386,10 @@ impl SinkWriter for KafkaWriter {
 
     fn is_writing(&self) -> bool {
         self.buffered_since_ms.is_some() || self.status.has_backlog()
+    }
+
+    fn memory_bytes(&self) -> usize {
+        self.buffer.bytes() + self.status.backlog_bytes()
     }
 
     fn write(&mut self, rows: &RecordBatch) -> Result<(), ConnectorError> {

@@ -38,6 +38,10 @@ impl AsyncTable for RedisTable {
         Some(self.layout.key())
     }
 
+    fn needs_confirmed_lease(&self) -> bool {
+        self.layout.changelog() == Changelog::Upsert
+    }
+
     fn flush_policy(&self) -> FlushPolicy {
         FlushPolicy {
             rows: 1,

@@ -35,4 +35,4 @@ pub use table::{ColumnDefinition, DeclaredType, TableDefinition};
 pub use truncate::{ExpectedRows, TableSharing};
 pub use url::{DatabaseUrl, JdbcUrlError};
 pub use wire::{RowPoll, WireConnection, WireWriter};
-pub use write::{ChangeBuffer, KeySpellings, TableWarning, TableWriter, WriterContext};
+pub use write::{ChangeBuffer, KeyStyles, TableWarning, TableWriter, WriterContext};

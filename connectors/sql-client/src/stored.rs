@@ -130,28 +130,6 @@ impl StoredType {
         }
     }
 
-    /// A text that is equal for two strings only if the column stores them as one value. `None` if no other string is known to
-    /// become the same value.
-    pub(crate) fn normalize(self, value: &[u8]) -> Option<String> {
-        let text = str::from_utf8(value).ok()?;
-        match self {
-            Self::Uuid => Some(text.replace(['{', '-', '}'], "").to_ascii_lowercase()),
-            Self::Integer { .. } | Self::Decimal { .. } => Some(plain_number(text.trim())),
-            Self::Float | Self::Double => text.trim().parse::<f64>().ok().map(|number| number.to_string()),
-            Self::Text { is_padded: true, .. } => Some(text.trim_end_matches(' ').to_owned()),
-            // Blanks beyond the length are dropped without an error.
-            Self::Text { chars_max, .. } => {
-                let chars_max = chars_max.filter(|max| text.chars().count() >= *max)?;
-                let (kept, excess) = text.split_at(text.chars().take(chars_max).map(char::len_utf8).sum());
-                Some(format!("{kept}{}", excess.trim_end_matches(' ')))
-            }
-            Self::Time(_) | Self::Timestamp(_) => {
-                Some(without_fraction_zeros(text.trim()).replacen('T', " ", 1))
-            }
-            Self::Date | Self::Other => None,
-        }
-    }
-
     /// What becomes of the text of a value.
     pub(crate) fn fit(self, value: &[u8], dialect: SqlDialect) -> ValueFit {
         if dialect == SqlDialect::Postgres && value.contains(&0) {
@@ -221,23 +199,6 @@ fn is_number(text: &str) -> bool {
     text.trim().parse::<f64>().is_ok()
 }
 
-fn without_fraction_zeros(text: &str) -> &str {
-    match text.split_once('.') {
-        Some((_, fraction)) if fraction.bytes().all(|byte| byte.is_ascii_digit()) => {
-            text.trim_end_matches('0').trim_end_matches('.')
-        }
-        _ => text,
-    }
-}
-
-/// Without a plus sign, and without zeros at either end that do not change the value.
-fn plain_number(text: &str) -> String {
-    let digits = without_fraction_zeros(text).trim_start_matches(['+', '-']);
-    let digits = digits.trim_start_matches('0');
-    let is_negative = text.starts_with('-') && !digits.is_empty();
-    format!("{}{digits}", if is_negative { "-" } else { "" })
-}
-
 /// Without trailing zeros.
 fn fraction_digits(text: &str) -> usize {
     let fraction = text.split_once('.').unwrap_or_default().1;
@@ -304,32 +265,6 @@ mod tests {
         for (dialect, name, value, expected) in cases {
             let fit = StoredType::parse(name, dialect).fit(value.as_bytes(), dialect);
             assert_eq!(fit, expected, "{value:?} in {name}");
-        }
-    }
-
-    #[test]
-    fn only_spellings_of_one_value_are_normalised_alike() {
-        for (name, text, same, other) in [
-            ("uuid", "{123E4567-E89B}", "123e4567e89b", "123e4567e89c"),
-            ("integer", "+070", "70", "7"),
-            ("integer", "-0", "0", "-1"),
-            ("numeric(6,2)", "-10.50", "-10.5", "10.5"),
-            ("numeric(6,2)", "10.00", "10", "1"),
-            ("double precision", "1e3", "1000.0", "100"),
-            ("character(4)", "ä ", "ä", " ä"),
-            ("character varying(2)", "äb  ", "äb", "äbc"),
-            ("character varying(2)", "a  ", "a ", "a"),
-            (
-                "timestamp",
-                "2024-01-01T00:00:10.0",
-                "2024-01-01 00:00:10",
-                "2024-01-01 00:00:01",
-            ),
-        ] {
-            let normalize = |text: &str| StoredType::parse(name, Postgres).normalize(text.as_bytes());
-            assert!(normalize(text).is_some(), "{text:?} in {name}");
-            assert_eq!(normalize(text), normalize(same), "{text:?} in {name}");
-            assert_ne!(normalize(text), normalize(other), "{text:?} in {name}");
         }
     }
 

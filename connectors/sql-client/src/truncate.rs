@@ -35,7 +35,8 @@ pub struct ExpectedRows {
 }
 
 impl TableDefinition {
-    /// Deletes all rows of the table, if they are the `expected` ones. `accept` decides where that cannot be shown.
+    /// Deletes all rows of the table, if they are the `expected` ones. `accept` decides where that cannot be shown, and
+    /// `may_commit` whether the attempt may still write.
     ///
     /// # Errors
     /// If the table may have rows of another writer, if a newer attempt is connected, or if the server is away or refuses.
@@ -45,6 +46,7 @@ impl TableDefinition {
         sharing: TableSharing,
         fence: WriterFence,
         accept: impl Fn(TableLoss) -> Result<(), Error>,
+        may_commit: impl Fn() -> bool,
     ) -> Result<(), Error> {
         // An early return closes the connection, which rolls the transaction back.
         let mut connection = SqlConnection::open(self, &fence.label()).await?;
@@ -91,7 +93,15 @@ impl TableDefinition {
                 ),
             })?;
         }
-        self.delete_all(&mut connection, count).await.map_err(explained)
+        self.delete_all(&mut connection, count).await.map_err(explained)?;
+        if !may_commit() {
+            return Err(Error::new(JdbcErrorKind::Transient, "the worker has no leader"));
+        }
+        let committed = match &mut connection {
+            SqlConnection::Postgres(postgres) => postgres.batch("COMMIT").await,
+            SqlConnection::MySql(mysql) => mysql.number("COMMIT").await.map(drop),
+        };
+        committed.map_err(explained)
     }
 
     /// A sink stays in its first schema when the search path changes, and a truncation has no record of that schema. The loss
@@ -206,7 +216,7 @@ impl TableDefinition {
     async fn delete_all(&self, connection: &mut SqlConnection, count: u64) -> Result<(), Error> {
         let sql = format!("DELETE FROM {}", self.sql_name());
         match connection {
-            SqlConnection::Postgres(postgres) => postgres.batch(&format!("{sql}; COMMIT")).await,
+            SqlConnection::Postgres(postgres) => postgres.batch(&sql).await,
             SqlConnection::MySql(mysql) => {
                 // MySQL deletes the latest rows, not those that the transaction has seen.
                 if mysql.execute(&sql, &[]).await? > count {
@@ -215,7 +225,7 @@ impl TableDefinition {
                         "another writer has just added rows",
                     ));
                 }
-                mysql.number("COMMIT").await.map(drop)
+                Ok(())
             }
         }
     }

@@ -2,6 +2,7 @@
 
 use crate::api::Leadership;
 use crate::core::RaftCore;
+use crate::handle::RaftHandle;
 use crate::types::{OpenraftMetrics, TypeConfig};
 use holdfast_common::markers::LEADERSHIP;
 use holdfast_common::{ClusterId, NodeId};
@@ -29,19 +30,29 @@ pub(crate) fn leadership_of(core: &RaftCore, metrics: &OpenraftMetrics) -> Leade
         };
     }
     let is_leader = metrics.state.is_leader() && metrics.current_leader == Some(me) && core.fatal().is_none();
-    let alone = metrics
-        .membership_config
-        .membership()
-        .voter_ids()
-        .all(|id| id == me);
-    let recent = metrics
-        .last_quorum_acked
-        .is_some_and(|at| at.elapsed() <= core.timing.timeouts().quorum_timeout());
     Leadership {
         leader: metrics.current_leader.map(NodeId),
         is_leader,
         term: metrics.current_term,
-        quorum_ok: is_leader && (alone || recent),
+        quorum_ok: is_leader && has_quorum(me, metrics, core.timing.timeouts().quorum_timeout()),
+    }
+}
+
+/// Whether a majority has acknowledged a message that the leader `me` has sent within `age_max`.
+fn has_quorum(me: u64, metrics: &OpenraftMetrics, age_max: Duration) -> bool {
+    let mut voters = metrics.membership_config.membership().voter_ids();
+    voters.all(|id| id == me)
+        || metrics
+            .last_quorum_acked
+            .is_some_and(|at| at.elapsed() <= age_max)
+}
+
+impl RaftHandle {
+    /// Whether this leader has been without a quorum for half the time after which it stops serving and its followers campaign.
+    #[must_use]
+    pub fn is_quorum_late(&self) -> bool {
+        let age_max = self.core.timing.timeouts().quorum_timeout() / 2;
+        !has_quorum(self.core.id(), &self.core.raft_metrics(), age_max)
     }
 }
 

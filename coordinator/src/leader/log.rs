@@ -40,6 +40,10 @@ pub trait ReplicatedLog: Send + Sync + 'static {
     fn median_time_ms(&self) -> Option<UnixMillis> {
         None
     }
+    /// See [`RaftHandle::is_quorum_late`].
+    fn is_quorum_late(&self) -> bool {
+        false
+    }
     /// The time since the last message of another leader, if this coordinator has followed one.
     fn since_leader_contact(&self) -> Option<Duration> {
         None
@@ -84,6 +88,10 @@ impl ReplicatedLog for RaftHandle {
 
     fn median_time_ms(&self) -> Option<UnixMillis> {
         Some(Self::median_time_ms(self))
+    }
+
+    fn is_quorum_late(&self) -> bool {
+        Self::is_quorum_late(self)
     }
 
     fn since_leader_contact(&self) -> Option<Duration> {

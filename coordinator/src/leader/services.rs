@@ -257,6 +257,9 @@ impl Services {
         {
             *clock_ms = self.io.log.median_time_ms();
         }
+        if let Body::HeartbeatReply(reply) = &mut body {
+            reply.is_quorum_late = self.io.log.is_quorum_late();
+        }
         let ready = crash::before_send(state, &body).map_err(|error| error.to_string());
         let message = CoordinatorMessage { body: Some(body) };
         let sent = ready.and_then(|()| outgoing.try_send(Ok(message)).map_err(|error| error.to_string()));

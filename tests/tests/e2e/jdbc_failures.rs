@@ -1,9 +1,12 @@
 //! What a failed attempt does to the tables of sinks without transactions: it is ahead of its replay, and it may write late.
 
 use anyhow::{Context, Result, ensure};
+use holdfast_local::links::{ClusterLinks, LinkCut, RelayClient};
 use nix::sys::signal::Signal;
 use test_kit::cluster::{Cluster, Options};
 use test_kit::database::{Product, SHOP, Server};
+use test_kit::job::JobId;
+use test_kit::process::Process;
 use test_kit::wait::{self, LATER};
 
 /// A job without periodic checkpoints that copies files to the table `users`, whose sink has one subtask.
@@ -35,6 +38,29 @@ fn logins(server: &Server) -> Result<String> {
 
 fn wait_for_logins(server: &Server, expected: &str) -> Result<()> {
     wait::until_true(expected, LATER, || Ok(logins(server)? == expected))
+}
+
+/// The worker of a job's only task, once that has written a row.
+fn writing_worker(cluster: &Cluster, id: &JobId) -> Result<Process> {
+    let name = wait::until("a buffered row", LATER, || {
+        let task = cluster
+            .job(id)?
+            .subtasks
+            .into_values()
+            .find(|task| task.written > 0);
+        Ok(task.map(|task| task.worker))
+    })?;
+    let mut workers = cluster.workers()?.into_iter();
+    workers
+        .find(|worker| format!("worker-{}", worker.id()) == name)
+        .context("the sink has no worker")
+}
+
+fn wait_for_log(worker: &Process, text: &str) -> Result<()> {
+    wait::until_true(text, LATER, || {
+        let log = worker.log.as_ref().context("the worker has no log")?;
+        Ok(std::fs::read_to_string(log)?.contains(text))
+    })
 }
 
 #[test]
@@ -76,18 +102,7 @@ fn jdbc_failures_a_paused_worker_writes_nothing_after_it_was_replaced() -> Resul
         ", 'sink.buffer-flush.interval' = '3 s'",
     )?)?;
     append(&cluster, "1,old\n")?;
-    let name = wait::until("a buffered row", LATER, || {
-        let task = cluster
-            .job(&id)?
-            .subtasks
-            .into_values()
-            .find(|task| task.written > 0);
-        Ok(task.map(|task| task.worker))
-    })?;
-    let mut workers = cluster.workers()?.into_iter();
-    let worker = workers
-        .find(|worker| format!("worker-{}", worker.id()) == name)
-        .context("the sink has no worker")?;
+    let worker = writing_worker(&cluster, &id)?;
     cluster.signal(&worker, Signal::SIGSTOP)?;
     let replaced = append(&cluster, "1,new\n")
         .and_then(|()| wait_for_logins(&server, "new"))
@@ -96,16 +111,117 @@ fn jdbc_failures_a_paused_worker_writes_nothing_after_it_was_replaced() -> Resul
     let leader = cluster.leader()?;
     cluster.signal(&leader, Signal::SIGSTOP)?;
     cluster.signal(&worker, Signal::SIGCONT)?;
-    let logged = |text: &str| {
-        wait::until_true(text, LATER, || {
-            let log = worker.log.as_ref().context("the worker has no log")?;
-            Ok(std::fs::read_to_string(log)?.contains(text))
-        })
-    };
-    let is_leaderless = logged("lost the connection to the leader");
+    let is_leaderless = wait_for_log(&worker, "lost the connection to the leader");
     cluster.signal(&leader, Signal::SIGCONT)?;
     replaced.and(is_leaderless)?;
-    logged("cancelling the attempt")?;
+    wait_for_log(&worker, "cancelling the attempt")?;
     ensure!(logins(&server)? == "new", "the table has '{}'", logins(&server)?);
+    cluster.down()
+}
+
+/// The table `events` has no key, and shows that the worker's task runs on. Its flushes come a second later.
+#[test]
+#[ignore = "needs PostgreSQL and PgBouncer"]
+fn jdbc_failures_a_worker_without_a_leader_overwrites_no_key() -> Result<()> {
+    let mut cluster = Cluster::start("jdbc-cut-off", Options::sized(1, 2).slots(2).with_relays())?;
+    let server = Server::start(Product::Postgres)?;
+    server.sql(
+        "CREATE TABLE users (id int PRIMARY KEY, login text); CREATE TABLE events (id int, login text)",
+    )?;
+    let pooler = server.start_pooler()?;
+    let url = format!("jdbc:postgresql://127.0.0.1:{}/{SHOP}", pooler.port);
+    let script = script(&cluster, 1, &url, ", 'sink.buffer-flush.max-rows' = '1'")?.replace(
+        "INSERT INTO users SELECT * FROM t;",
+        "CREATE TABLE events WITH ('table-name' = 'events', 'sink.buffer-flush.max-rows' = '100')
+           LIKE users (EXCLUDING CONSTRAINTS);
+         EXECUTE STATEMENT SET BEGIN INSERT INTO users SELECT * FROM t; INSERT INTO events SELECT * FROM t; END;",
+    );
+    let id = cluster.submit_running(&script)?;
+    let append_event = |login: &str| {
+        append(&cluster, &format!("1,{login}\n"))?;
+        let query = format!("SELECT id FROM events WHERE login = '{login}'");
+        wait::until_true(login, LATER, || Ok(!server.sql(&query)?.is_empty()))
+    };
+    append_event("sun")?;
+    wait_for_logins(&server, "sun")?;
+    let worker = writing_worker(&cluster, &id)?;
+    let attempt = cluster.job(&id)?.attempt;
+
+    // The quorum is lost, and returns.
+    let leader = cluster.leader()?;
+    cluster.signal(&leader, Signal::SIGSTOP)?;
+    let meanwhile = wait_for_log(&worker, "lost the connection to the leader")
+        .and_then(|()| append_event("moon"))
+        .and_then(|()| logins(&server));
+    cluster.signal(&leader, Signal::SIGCONT)?;
+    assert_eq!(meanwhile?, "sun");
+    wait_for_logins(&server, "moon")?;
+    assert_eq!(cluster.job(&id)?.attempt, attempt);
+
+    // The worker is cut off and replaced. Neither the pooler nor the ended job leaves the database anything to fence with.
+    let relays = RelayClient::of_directory(&cluster.dir())?.context("the cluster has no relays")?;
+    let links = ClusterLinks::Remote(relays);
+    let cut = LinkCut {
+        end: format!("w{}", worker.id()),
+        other: None,
+    };
+    links.cut(&cut)?;
+    wait::until_true("another attempt", LATER, || {
+        let job = cluster.job(&id)?;
+        Ok(job.attempt != attempt && job.all_running())
+    })?;
+    append_event("star")?;
+    wait_for_logins(&server, "star")?;
+    cluster.cancel(&id)?;
+    cluster.wait_state(&id, "CANCELED", LATER)?;
+    append_event("late")?;
+    links.heal(&cut)?;
+    wait_for_log(&worker, "cancelling the attempt")?;
+    assert_eq!(logins(&server)?, "star");
+    cluster.down()
+}
+
+#[test]
+#[ignore = "needs PostgreSQL"]
+fn jdbc_failures_a_lookup_stays_in_its_first_schema() -> Result<()> {
+    let mut cluster = Cluster::start("jdbc-search-path", Options::sized(1, 1).slots(2))?;
+    let server = Server::shared(Product::Postgres)?;
+    server.sql(
+        "CREATE TABLE users (id int PRIMARY KEY, login text); CREATE SCHEMA blue; CREATE SCHEMA green;
+         CREATE TABLE blue.logins AS SELECT generate_series(1, 9) AS id, 'blue' AS login;
+         CREATE TABLE green.logins AS SELECT generate_series(1, 9) AS id, 'green' AS login",
+    )?;
+    let lead_to = |schema: &str| {
+        let database = &server.database;
+        server.sql(&format!(
+            "ALTER ROLE {SHOP} IN DATABASE {database} SET search_path = {schema}, public"
+        ))
+    };
+    lead_to("blue")?;
+    let copy = script(&cluster, 1, &server.url(), ", 'sink.buffer-flush.max-rows' = '1'")?;
+    let lookup = |condition: &str| {
+        let insert = format!(
+            "CREATE TABLE logins WITH ('table-name' = 'logins') LIKE users;
+             INSERT INTO users SELECT t.id, l.login FROM (SELECT id, PROCTIME() AS now FROM t {condition}) AS t
+               LEFT JOIN logins FOR SYSTEM_TIME AS OF t.now AS l ON t.id = l.id;"
+        );
+        copy.replace("'1 h'", "'200 ms'")
+            .replace("INSERT INTO users SELECT * FROM t;", &insert)
+    };
+    let id = cluster.submit_running(&lookup(""))?;
+    append(&cluster, "1,a\n")?;
+    wait_for_logins(&server, "blue")?;
+    lead_to("green")?;
+    cluster.cli(&["rescale", &id.0, "-p", "2"])?.expect_code(0)?;
+    append(&cluster, "2,a\n")?;
+    wait_for_logins(&server, "blue blue")?;
+    // The lookup join gets another uid.
+    let edited = cluster.out("edited.sql");
+    std::fs::write(&edited, lookup("WHERE id > 0"))?;
+    cluster
+        .cli(&["update", &id.0, &edited.to_string_lossy()])?
+        .expect_code(0)?;
+    append(&cluster, "3,a\n")?;
+    wait_for_logins(&server, "blue blue blue")?;
     cluster.down()
 }

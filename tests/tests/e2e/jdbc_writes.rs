@@ -207,44 +207,55 @@ fn subtask(spec: &TableSpec, subtask: u32, attempt: u64, warnings: Arc<Warnings>
 
 fn two_spellings_of_a_key_share_no_row(server: &mut Server) -> Result<()> {
     const UUID: &str = "123E4567-E89B-12D3-A456-426614174000";
-    let spec = TableSpec {
-        primary_key: vec![1],
-        ..table(server, &[("table-name", "spelled")])
-    };
-    let ids = || server.sql("SELECT id FROM spelled");
-    for (stored, first, second) in [
-        ("uuid", UUID, UUID.to_lowercase().as_str()),
-        ("char(5)", "a", "a "),
-        ("varchar(2)", "ab ", "ab"),
-        ("int", "07", "7"),
+    const OTHER_UUID: &str = "ABCDEF01-E89B-12D3-A456-426614174000";
+    let lower = UUID.to_lowercase();
+    for (name, stored, [first, other], second) in [
+        ("spelled_uuid", "uuid", [UUID, OTHER_UUID], lower.as_str()),
+        ("spelled_char", "char(5)", ["a", "bc"], "a "),
+        ("spelled_varchar", "varchar(2)", ["ab ", "c"], "ab"),
+        ("spelled_int", "int", ["07", "12"], "7"),
     ] {
         server.sql(&format!(
-            "DROP TABLE IF EXISTS spelled; CREATE TABLE spelled (id int, word {stored} PRIMARY KEY)"
+            "CREATE TABLE {name} (id int, word {stored} PRIMARY KEY)"
         ))?;
-        let mut sink = Sink::new(server, "spelled", &[1], DEAD_LETTERS)?;
-        sink.apply(&[
-            (Insert, 1, first),
-            (Insert, 2, second),
-            (UpdateAfter, 3, first),
-            (Delete, 2, second),
-        ])?;
-        assert_eq!(
-            (ids()?.as_str(), sink.dead_letters()),
-            ("3", vec![1, 3]),
-            "{stored}"
-        );
-        sink.apply(&[(Delete, 3, first), (Insert, 4, second), (UpdateAfter, 5, second)])?;
-        assert_eq!((ids()?.as_str(), sink.dead_letters()), ("5", vec![]), "{stored}");
-        // The next column's sink must not know these keys.
-        sink.apply(&[(Delete, 5, second)])?;
+        let spec = TableSpec {
+            primary_key: vec![1],
+            ..table(server, &[("table-name", name)])
+        };
+        let ids = || {
+            anyhow::Ok(
+                server
+                    .sql(&format!("SELECT id FROM {name} ORDER BY id"))?
+                    .replace('\n', " "),
+            )
+        };
+        let mut sink = subtask(&spec, 0, 1, Arc::default())?;
+        sink.apply(&[(Insert, 1, first), (Insert, 2, other), (UpdateAfter, 3, first)])?;
+        let blocked = subtask(&spec, 1, 1, Arc::default())?.apply(&[(Delete, 4, second)]);
+        let accepted = accepting(blocked, &["is spelled with other", "column 'word'"]);
+
+        let states = [sink.writer.state().unwrap()()];
+        let restore = |attempt, warnings| -> Result<Sink> {
+            let context = SinkContext {
+                uid: name.to_owned(),
+                warnings,
+                restored: Some(RestoredSink {
+                    states: states.as_slice().into(),
+                    ..RestoredSink::default()
+                }),
+                ..context(JobId(4), attempt)
+            };
+            let writer = holdfast_connectors::registry()
+                .sink(&spec)?
+                .writer(context.clone())?;
+            Ok(Sink { writer, context })
+        };
+        let blocked = restore(2, Arc::default())?.apply(&[(Insert, 4, second)]);
+        accepting(blocked, &["is spelled with other"]);
+        assert_eq!(ids()?, "2 3", "{stored}");
+        restore(3, accepted)?.apply(&[(UpdateAfter, 5, first), (Insert, 6, second)])?;
+        assert_eq!(ids()?, "2 6", "{stored}");
     }
-    let mut first = subtask(&spec, 0, 1, Arc::default())?;
-    first.apply(&[(Insert, 1, "07")])?;
-    let blocked = subtask(&spec, 1, 1, Arc::default())?.apply(&[(Insert, 2, "7")]);
-    let accepted = accepting(blocked, &["another spelling", "column 'word'"]);
-    assert_eq!(ids()?, "1");
-    subtask(&spec, 0, 2, accepted)?.apply(&[(Insert, 1, "07"), (Insert, 2, "7")])?;
-    assert_eq!(ids()?, "2");
     Ok(())
 }
 

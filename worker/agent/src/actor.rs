@@ -129,12 +129,23 @@ impl Agent {
             AgentEffect::Attach(settings) => {
                 self.leases.set_heartbeats(settings);
                 self.connection.attach(settings, self.leases.watch_running());
+                // The first heartbeat goes at once, so that an election pauses no sink for an interval more.
+                if self.leases.needs_confirmation() {
+                    return self.connection.measure();
+                }
             }
-            AgentEffect::Detach(reason) => self.connection.detach(&reason),
+            AgentEffect::Detach(reason) => {
+                self.leases.lose_leader();
+                self.connection.detach(&reason);
+            }
             AgentEffect::Send(body) => return self.connection.send(*body),
             AgentEffect::Measure => return self.connection.measure(),
-            AgentEffect::Answered { sent, clock_ms } => {
-                self.leases.answered(sent);
+            AgentEffect::Answered {
+                sent,
+                clock_ms,
+                is_quorum_late,
+            } => {
+                self.leases.answered(sent, is_quorum_late);
                 self.connection.observe_delay(sent.elapsed());
                 services.clock.compare(clock_ms, sent.elapsed());
             }

@@ -1,12 +1,14 @@
-//! Suspends the writes of a worker's sinks after a pause of its process, in which the leader may have replaced its attempts.
+//! Suspends the writes of a worker's sinks while the leader may have replaced its attempts.
 //!
-//! A leader cancels a worker's stale attempts before it answers a later heartbeat, so that answer ends the suspension. A worker
-//! that is only without a leader keeps writing: it cannot tell a partition from a lost quorum, through which tasks run on.
+//! A leader cancels a worker's stale attempts before it answers a later heartbeat, so that answer ends the suspension after a
+//! pause of the process. A worker without a leader cannot tell a partition from a lost quorum. Its leases stay valid, but are
+//! not confirmed: sinks that append go on, and those that overwrite keys wait.
 //!
 //! A lease begins with the leader's `Start`, which answers this worker's `Deployed`. A `Deploy` proves nothing: it may have
 //! waited in the socket during a pause, and a sink writes the changes that it restores as soon as it may.
 
 use crate::core::HeartbeatSettings;
+use holdfast_common::delay::{WORKER_TIMEOUT_FACTOR, WORKER_TIMEOUT_MAX};
 use holdfast_common::{AttemptId, JobId};
 use holdfast_dataflow::write_lease::WriteLease;
 use parking_lot::{Mutex, MutexGuard};
@@ -25,6 +27,28 @@ const PAUSE_MIN: Duration = Duration::from_millis(40);
 const PAUSE_MAX: Duration = Duration::from_secs(1);
 const TICKS_PER_PAUSE: u32 = 4;
 
+/// What the answers of the current leader show.
+#[derive(Default)]
+struct LeaderConfirmation {
+    /// The shortest silence after which the leader may replace an attempt.
+    silence_max: Duration,
+    /// That of the last answer. The next heartbeat reports it to the leader.
+    round_trip: Duration,
+    /// No attempt has a successor before this time.
+    until: Option<Instant>,
+}
+
+impl LeaderConfirmation {
+    /// The time counts from the heartbeat, because its answer may have waited in a broken link. Over a link that stays slow,
+    /// the leader allows a silence of several round trips, of which one is left as a margin.
+    fn renew(&mut self, sent: Instant, now: Instant) {
+        let round_trip = now.duration_since(sent);
+        let usual = std::mem::replace(&mut self.round_trip, round_trip).min(round_trip);
+        let over_slow_link = (usual * (WORKER_TIMEOUT_FACTOR - 1)).min(WORKER_TIMEOUT_MAX);
+        self.until = Some(sent + self.silence_max.max(over_slow_link));
+    }
+}
+
 /// Decides about the leases. Pure.
 pub struct LeaseState {
     /// The current attempts, and whether the leader has started them. Only those have a lease.
@@ -39,6 +63,9 @@ pub struct LeaseState {
     waited: Duration,
     /// For how long the machine has been suspended since its boot.
     suspended: Duration,
+    confirmation: LeaderConfirmation,
+    /// Whether a sink has asked for a confirmation since the worker last had no attempt.
+    needs_confirmation: bool,
 }
 
 impl LeaseState {
@@ -51,6 +78,8 @@ impl LeaseState {
             resumed: None,
             waited: Duration::ZERO,
             suspended: Duration::ZERO,
+            confirmation: LeaderConfirmation::default(),
+            needs_confirmation: false,
         }
     }
 
@@ -58,6 +87,7 @@ impl LeaseState {
     fn set_suspended(&mut self, since_boot: Duration) {
         let added = since_boot.saturating_sub(self.suspended);
         self.ticked -= added;
+        self.confirmation.until = self.confirmation.until.and_then(|until| until.checked_sub(added));
         self.suspended += added;
     }
 
@@ -81,6 +111,10 @@ impl LeaseState {
     /// Pings are more punctual, and get half of their interval.
     pub fn set_heartbeats(&mut self, settings: HeartbeatSettings, now: Instant) {
         self.tick(now);
+        self.confirmation = LeaderConfirmation {
+            silence_max: settings.suspicion.unwrap_or(settings.timeout),
+            ..LeaderConfirmation::default()
+        };
         let until_lost = settings.timeout.saturating_sub(settings.interval) / 2;
         let pings = settings.suspicion.zip(settings.ping_interval());
         let until_suspected = pings.map_or(until_lost, |(suspicion, interval)| suspicion - interval * 3 / 2);
@@ -92,6 +126,7 @@ impl LeaseState {
         if self.running.is_empty() {
             self.ticked = now;
             self.resumed = None;
+            self.needs_confirmation = false;
         }
         let with_start = |attempt| (attempt, self.is_started(attempt));
         self.running = attempts.into_iter().map(with_start).collect();
@@ -113,6 +148,12 @@ impl LeaseState {
         self.tick(now);
         self.resumed.take_if(|resumed| sent >= *resumed);
         self.waited = Duration::ZERO;
+    }
+
+    /// See [`WriteLease::is_confirmed`].
+    fn has_leader(&mut self, now: Instant) -> bool {
+        self.needs_confirmation = true;
+        self.resumed.is_none() && self.confirmation.until.is_some_and(|until| now <= until)
     }
 
     #[must_use]
@@ -170,7 +211,19 @@ impl WriteLeases {
 
     pub(super) fn of(&self, job: JobId, attempt: AttemptId) -> WriteLease {
         let state = Arc::clone(&self.state);
-        WriteLease::new(move || lock(&state).allows((job, attempt), Instant::now()))
+        let lease = WriteLease::new(move || lock(&state).allows((job, attempt), Instant::now()));
+        let state = Arc::clone(&self.state);
+        lease.confirmed_by(move || lock(&state).has_leader(Instant::now()))
+    }
+
+    /// Whether a sink that overwrites keys runs on this worker.
+    pub(super) fn needs_confirmation(&self) -> bool {
+        self.state.lock().needs_confirmation
+    }
+
+    /// The stream to the leader has ended. A leader that cannot connect to the worker then replaces its attempts at once.
+    pub(super) fn lose_leader(&self) {
+        self.state.lock().confirmation.until = None;
     }
 
     /// The leases of all other attempts end at once, although their tasks take a moment to stop.
@@ -188,8 +241,13 @@ impl WriteLeases {
         lock(&self.state).set_heartbeats(settings, Instant::now());
     }
 
-    pub(super) fn answered(&self, sent: Instant) {
-        lock(&self.state).answered(sent, Instant::now());
+    pub(super) fn answered(&self, sent: Instant, is_quorum_late: bool) {
+        let mut state = lock(&self.state);
+        let now = Instant::now();
+        state.answered(sent, now);
+        if !is_quorum_late {
+            state.confirmation.renew(sent, now);
+        }
     }
 }
 
@@ -243,12 +301,7 @@ mod tests {
     #[test]
     fn a_pause_in_which_the_leader_may_have_suspected_the_worker_suspends_writes() {
         let (mut state, at) = running();
-        let settings = HeartbeatSettings {
-            interval: Duration::from_millis(200),
-            timeout: Duration::from_secs(2),
-            suspicion: Some(Duration::from_millis(400)),
-        };
-        state.set_heartbeats(settings, at(0));
+        state.set_heartbeats(DEFAULTS, at(0));
         assert!(state.allows(OWN, at(250)));
         assert!(!state.allows(OWN, at(251)));
         // The time without attempts was no pause.
@@ -256,6 +309,57 @@ mod tests {
         state.set_running(vec![OWN], at(9_000));
         state.started(OWN);
         assert!(state.allows(OWN, at(9_000)));
+    }
+
+    const DEFAULTS: HeartbeatSettings = HeartbeatSettings {
+        interval: Duration::from_millis(200),
+        timeout: Duration::from_secs(2),
+        suspicion: Some(Duration::from_millis(400)),
+    };
+
+    #[test]
+    fn a_lease_is_confirmed_until_the_leader_may_suspect_the_worker() {
+        let (mut state, at) = running();
+        state.set_heartbeats(DEFAULTS, at(0));
+        assert!(!state.has_leader(at(0)));
+        state.confirmation.renew(at(0), at(1));
+        for ms in (100..=15_000).step_by(100) {
+            state.tick(at(ms));
+            assert!(state.allows(OWN, at(ms)));
+            assert_eq!(state.has_leader(at(ms)), ms <= 400, "{ms}");
+        }
+        // This answer has waited in the broken link, ahead of the cancellation.
+        state.confirmation.renew(at(200), at(15_000));
+        assert!(!state.has_leader(at(15_000)));
+        state.confirmation.renew(at(15_000), at(15_001));
+        assert!(state.has_leader(at(15_400)) && !state.has_leader(at(15_401)));
+    }
+
+    #[test]
+    fn a_lease_stays_confirmed_over_a_slow_link() {
+        let (mut state, at) = running();
+        state.set_heartbeats(DEFAULTS, at(0));
+        state.confirmation.renew(at(0), at(500));
+        assert!(!state.has_leader(at(500)));
+        state.confirmation.renew(at(600), at(1_100));
+        // The next answer comes at 1,700 ms. The leader waits until 2,600 ms at least.
+        assert!(state.has_leader(at(2_100)) && !state.has_leader(at(2_101)));
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_leader_without_its_quorum_or_its_stream_confirms_no_lease() {
+        let leases = WriteLeases::start();
+        leases.set_heartbeats(DEFAULTS);
+        leases.set_running(vec![OWN]);
+        leases.started(OWN);
+        let lease = leases.of(OWN.0, OWN.1);
+        assert!(!leases.needs_confirmation());
+        leases.answered(Instant::now(), true);
+        assert!(lease.is_valid() && !lease.is_confirmed() && leases.needs_confirmation());
+        leases.answered(Instant::now(), false);
+        assert!(lease.is_confirmed());
+        leases.lose_leader();
+        assert!(lease.is_valid() && !lease.is_confirmed());
     }
 
     #[test]

@@ -59,6 +59,10 @@ pub trait AsyncTable: std::fmt::Display + Send + Sync + 'static {
     /// See [`SinkProperties::own_key`].
     fn own_key(&self) -> Option<Vec<usize>>;
 
+    /// Whether its task runs only while the lease [is confirmed](holdfast_dataflow::write_lease::WriteLease::is_confirmed).
+    /// That suits a table whose writes overwrite keys and hold no locks.
+    fn needs_confirmed_lease(&self) -> bool;
+
     /// When its buffers are flushed.
     fn flush_policy(&self) -> FlushPolicy;
 

@@ -91,6 +91,8 @@ pub struct SinkRetries {
 
 pub(super) struct QueuedFlush<B> {
     pub buffer: B,
+    /// About the buffer's memory.
+    pub bytes: usize,
     pub barrier: Option<QueuedBarrier>,
     /// See [`Flusher::end_replay`].
     pub ends_replay: bool,
@@ -107,11 +109,13 @@ pub(super) struct QueuedBarrier {
 pub(super) struct FlushProgress {
     /// Flushes that were sent and are not finished.
     pub in_flight: AtomicUsize,
+    /// About the memory of their buffers.
+    pub in_flight_bytes: AtomicUsize,
     pub failure: OnceLock<ConnectorError>,
     /// The rows of a flush, if they are bounded by time.
     limit: Mutex<Option<BufferLimit>>,
-    /// See [`FlushQueue::state`].
-    pub state: Arc<OnceLock<Vec<u8>>>,
+    /// See [`FlushQueue::store_state`].
+    pub state: OnceLock<Box<dyn Fn() -> Vec<u8> + Send + Sync>>,
 }
 
 impl FlushProgress {
@@ -127,6 +131,8 @@ pub struct FlushQueue<B> {
     context: SinkContext,
     flushes: UnboundedReceiver<QueuedFlush<B>>,
     barriers: VecDeque<QueuedBarrier>,
+    /// [`QueuedFlush::bytes`] of the flush that is being written.
+    current_bytes: usize,
     progress: Arc<FlushProgress>,
 }
 
@@ -142,14 +148,14 @@ impl<B> FlushQueue<B> {
             context,
             flushes,
             barriers: VecDeque::new(),
+            current_bytes: 0,
             progress,
         }
     }
 
-    /// What checkpoints store of the subtask. It is the restored state, if there is one, and else can be set once.
-    #[must_use]
-    pub fn state(&self) -> Arc<OnceLock<Vec<u8>>> {
-        self.progress.state.clone()
+    /// Has checkpoints store what `encode` returns once their barrier has passed. Call it once, before [`Self::serve`].
+    pub fn store_state(&self, encode: impl Fn() -> Vec<u8> + Send + Sync + 'static) {
+        self.progress.state.get_or_init(|| Box::new(encode));
     }
 
     /// Runs until the writer is dropped or the attempt has to fail.
@@ -158,6 +164,7 @@ impl<B> FlushQueue<B> {
         self.drain(&mut flusher).await?;
         while let Some(flush) = self.flushes.recv().await {
             self.barriers.extend(flush.barrier);
+            self.current_bytes = flush.bytes;
             flusher.accept(flush.buffer);
             if flush.ends_replay {
                 flusher.end_replay();
@@ -236,7 +243,9 @@ impl<B> FlushQueue<B> {
         }
     }
 
-    fn finish_flush(&self) {
+    fn finish_flush(&mut self) {
+        let bytes = std::mem::take(&mut self.current_bytes);
+        self.progress.in_flight_bytes.fetch_sub(bytes, Ordering::Relaxed);
         self.progress.in_flight.fetch_sub(1, Ordering::SeqCst);
         self.context.wake.wake();
     }
@@ -251,6 +260,7 @@ impl<B> FlushQueue<B> {
             return None;
         };
         self.barriers.extend(flush.barrier);
+        self.current_bytes = flush.bytes;
         Some(flush.buffer)
     }
 

@@ -39,6 +39,10 @@ impl AsyncTable for TestTable {
         None
     }
 
+    fn needs_confirmed_lease(&self) -> bool {
+        true
+    }
+
     fn flush_policy(&self) -> FlushPolicy {
         FlushPolicy {
             rows: 2,
@@ -57,7 +61,7 @@ impl AsyncTable for TestTable {
     fn fill(buffer: &Vec<u64>) -> BufferFill {
         BufferFill {
             rows: buffer.len(),
-            bytes: 0,
+            bytes: 8 * buffer.len(),
         }
     }
 
@@ -284,11 +288,33 @@ fn a_task_that_panics_fails_the_checkpoint() {
 }
 
 #[test]
+fn a_buffer_counts_as_memory_until_the_server_has_acknowledged_it() {
+    let mut sink = TestSink::new(RejectionPolicy::default());
+    let barrier = sink.barrier_after(2);
+    let reply = sink.expect(&[0, 1]);
+    assert_eq!(sink.writer.memory_bytes(), 16);
+    reply.send("..").unwrap();
+    barrier().unwrap();
+    assert_eq!(sink.writer.memory_bytes(), 0);
+}
+
+#[test]
 fn nothing_is_sent_or_repeated_while_the_lease_is_suspended() {
+    nothing_is_sent_unless(WriteLease::new);
+}
+
+#[test]
+fn no_key_is_overwritten_while_the_lease_is_not_confirmed() {
+    nothing_is_sent_unless(|check| WriteLease::default().confirmed_by(check));
+}
+
+fn nothing_is_sent_unless(lease_with: impl Fn(Box<dyn Fn() -> bool + Send + Sync>) -> WriteLease) {
     let is_valid = Arc::new(AtomicBool::new(true));
     let (refused, refusals) = channel();
     let shared = is_valid.clone();
-    let lease = WriteLease::new(move || shared.load(Ordering::SeqCst) || refused.send(()).is_err());
+    let lease = lease_with(Box::new(move || {
+        shared.load(Ordering::SeqCst) || refused.send(()).is_err()
+    }));
     let mut sink = TestSink::with_lease(RejectionPolicy::default(), lease);
     let barrier = sink.barrier_after(2);
     let reply = sink.expect(&[0, 1]);

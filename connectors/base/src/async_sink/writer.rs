@@ -42,14 +42,10 @@ fn failure<T: AsyncTable>(table: &T, progress: &FlushProgress) -> ConnectorError
 impl<T: AsyncTable> AsyncWriter<T> {
     pub(super) fn start(table: Arc<T>, context: SinkContext) -> Self {
         let progress = Arc::new(FlushProgress::default());
-        if let Some(state) = context
-            .restored
-            .iter()
-            .flat_map(|restored| &*restored.states)
-            .next()
-        {
-            progress.state.get_or_init(|| state.clone());
-        }
+        let lease = match table.needs_confirmed_lease() {
+            true => context.lease.clone().while_confirmed(),
+            false => context.lease.clone(),
+        };
         let (flushes, waiting) = mpsc::unbounded_channel();
         let mut queue = FlushQueue::new(table.to_string(), context.clone(), waiting, progress.clone());
         Self {
@@ -65,7 +61,7 @@ impl<T: AsyncTable> AsyncWriter<T> {
             _task: holdfast_runtime::io_pool::spawn_owned(move || async move {
                 // The failure is set before the queue drops its barriers, whose receivers then read it.
                 let run = table.run(&context, &mut queue);
-                if let Err(error) = while_leased(context.lease.clone(), run).await {
+                if let Err(error) = while_leased(lease, run).await {
                     progress.failure.get_or_init(|| error);
                     context.wake.wake();
                 }
@@ -78,8 +74,11 @@ impl<T: AsyncTable> AsyncWriter<T> {
         self.waiting_since_ms = None;
         self.wants_flush = false;
         self.progress.in_flight.fetch_add(1, Ordering::SeqCst);
+        let bytes = T::fill(&buffer).bytes;
+        self.progress.in_flight_bytes.fetch_add(bytes, Ordering::Relaxed);
         let sent = self.flushes.send(QueuedFlush {
             buffer,
+            bytes,
             barrier,
             ends_replay,
         });
@@ -155,6 +154,10 @@ impl<T: AsyncTable> SinkWriter for AsyncWriter<T> {
         T::fill(&self.buffer).rows > 0 || self.progress.in_flight.load(Ordering::SeqCst) > 0
     }
 
+    fn memory_bytes(&self) -> usize {
+        T::fill(&self.buffer).bytes + self.progress.in_flight_bytes.load(Ordering::Relaxed)
+    }
+
     fn end_replay(&mut self) -> Result<(), ConnectorError> {
         self.flush(None, true)
     }
@@ -171,8 +174,10 @@ impl<T: AsyncTable> SinkWriter for AsyncWriter<T> {
     }
 
     fn state(&self) -> Option<SinkState> {
-        let state = self.progress.state.get()?.clone();
-        Some(Box::new(move || state))
+        let progress = self.progress.clone();
+        Some(Box::new(move || {
+            progress.state.get().map(|encode| encode()).unwrap_or_default()
+        }))
     }
 
     fn prepare(&mut self, _: CheckpointId) -> Result<PrepareJob, ConnectorError> {
@@ -182,7 +187,7 @@ impl<T: AsyncTable> SinkWriter for AsyncWriter<T> {
         self.flush(Some(QueuedBarrier { rows_before, passed }), false)?;
         let table = self.table.clone();
         let progress = self.progress.clone();
-        // The wait ends: each request has a deadline, and a task that ends drops the barrier.
+        // The wait ends with the attempt at the latest: a task that ends drops the barrier.
         Ok(Box::new(move || {
             waiting.recv().map_err(|_| failure(&*table, &progress))??;
             Ok(Vec::new())

@@ -7,14 +7,13 @@ pub(crate) mod target;
 mod transaction;
 
 pub use plan::ChangeBuffer;
-pub use spellings::KeySpellings;
+pub use spellings::KeyStyles;
 pub use target::TableWarning;
 
 use crate::connection::{SqlConnection, with_timeout};
 use crate::stored::ValueFit;
 use crate::{Error, JdbcErrorKind, TableDefinition, TableLocation, TableLoss, WriterFence};
 use plan::{StatementBatch, StatementPlanner};
-use spellings::SpelledKey;
 use std::ops::Range;
 use std::time::Duration;
 use target::TargetTable;
@@ -36,7 +35,7 @@ const CHILDREN_WAIT: Duration = Duration::from_secs(5);
 const POLL_INTERVAL: Duration = Duration::from_millis(20);
 
 const OTHER_TABLE: &str = "table names that lead to another schema than when the job began";
-const MERGED_KEYS: &str = "key columns in which two spellings of a key share one row";
+const MERGED_KEYS: &str = "tables in which two spellings of a key would share one row";
 const UNORDERED_CASCADES: &str = "tables whose deletes cascade although several subtasks write them";
 
 /// The subtask that a [`TableWriter`] works for.
@@ -48,13 +47,14 @@ pub trait WriterContext {
     /// # Errors
     /// If no user has accepted it.
     fn accept(&self, loss: TableLoss) -> Result<(), Error>;
-    /// Whether a rejected row is set aside, instead of stopping the job.
-    fn has_dead_letter_table(&self) -> bool;
+    /// Whether a transaction may begin or commit now.
+    fn may_write(&self) -> bool;
     /// The table that the job has found first, in any attempt.
     fn first_location(&self) -> Option<TableLocation>;
     /// Records a table as the first one, unless the job has one.
     fn record_location(&self, location: &TableLocation);
-    fn spellings(&self) -> &KeySpellings;
+    /// The styles of the keys that the job has written, in any attempt.
+    fn key_styles(&self) -> &KeyStyles;
 }
 
 struct WriteSession {
@@ -303,9 +303,7 @@ impl<'a> TableWriter<'a> {
         end_before_rounded_key(&planner, range)?;
         self.end_before_cascade(&planner, &mut session.connection, range)
             .await?;
-        let spelled = range.clone().filter_map(|row| SpelledKey::of(&planner, row));
-        let spelled: Vec<_> = spelled.collect();
-        let reserved = self.reserve_spellings(&planner, &spelled, range)?;
+        self.end_before_other_style(&planner, range)?;
         // Keys that differ here and are equal there must not be reordered.
         let keeps_order =
             session.target.observes_order(&session.table) || self.accepted.contains(&MERGED_KEYS);
@@ -315,33 +313,28 @@ impl<'a> TableWriter<'a> {
             batches.truncate(ORDERED_STATEMENTS_MAX);
         }
         let transaction = self.transaction(&planner, &batches);
-        let result = match &mut session.connection {
-            SqlConnection::Postgres(postgres) => {
-                let fence = session.is_fenced.then_some(self.fence);
-                postgres.watched(transaction.on_postgres(postgres, fence)).await
-            }
-            SqlConnection::MySql(mysql) => transaction.on_mysql(mysql).await,
-        };
-        let committed_end = if result.is_ok() { range.end } else { range.start };
-        self.context
-            .spellings()
-            .settle(&spelled, &reserved, committed_end);
+        let fence = session.is_fenced.then_some(self.fence);
+        transaction.commit(&mut session.connection, fence).await?;
         let sent: usize = batches.iter().map(|batch| batch.rows.len()).sum();
-        self.merged_changes += (committed_end - range.start).saturating_sub(sent) as u64;
-        result
+        self.merged_changes += range.len().saturating_sub(sent) as u64;
+        Ok(())
     }
 
     fn transaction<'t>(
         &self,
         planner: &StatementPlanner<'t>,
         batches: &'t [StatementBatch],
-    ) -> WriteTransaction<'t> {
+    ) -> WriteTransaction<'t>
+    where
+        'a: 't,
+    {
         WriteTransaction {
             table: planner.table,
             target: planner.target,
             changes: planner.changes,
             batches,
             deadline: self.deadline,
+            context: self.context,
         }
     }
 
@@ -356,37 +349,30 @@ impl<'a> TableWriter<'a> {
         Ok(())
     }
 
-    /// Ends `range` before a key that is known in another spelling, and refuses such a key at its start. Returns what
-    /// [`KeySpellings::reserve`] does.
-    fn reserve_spellings(
+    /// Ends `range` before a key that is spelled in another style than the earlier ones. Such a key at its start is a loss.
+    fn end_before_other_style(
         &mut self,
         planner: &StatementPlanner<'_>,
-        keys: &[SpelledKey],
         range: &mut Range<usize>,
-    ) -> Result<Vec<bool>, Error> {
+    ) -> Result<(), Error> {
         if self.accepted.contains(&MERGED_KEYS) {
-            return Ok(Vec::new());
+            return Ok(());
         }
-        let reserved = self.context.spellings().reserve(keys);
-        let Some(&SpelledKey { row, column, .. }) = keys.get(reserved.len()) else {
-            return Ok(reserved);
+        let Some(other) = self.context.key_styles().narrow(planner, range.clone()) else {
+            return Ok(());
         };
-        range.end = row.max(range.start + 1);
-        if row > range.start {
-            return Ok(reserved);
+        if other.row > range.start {
+            range.end = other.row;
+            return Ok(());
         }
-        let reason = format!(
-            "{} is another spelling of a key that the job has written, and would change that key's row; normalise the key in \
-             the query, as with LOWER or RTRIM, or make the column text",
-            planner.describe(row, column)
+        let message = format!(
+            "{} is spelled with other {} than the job's earlier keys, and the column keeps no spelling, so it can change the row \
+             of another key; normalise the key in the query, as with LOWER or RTRIM, or make the column text; if the job goes \
+             on, all spellings of a key share one row, which is right if each key has only one",
+            planner.describe(other.row, other.column),
+            other.aspect
         );
-        if self.context.has_dead_letter_table() {
-            return Err(Error::new(JdbcErrorKind::Value, reason));
-        }
-        // The next attempt would not know the other spelling, and so would not reject the row again.
-        let message = format!("{reason}; if the job goes on, all spellings of a key share one row");
-        self.accept(MERGED_KEYS, message)?;
-        Ok(reserved)
+        self.accept(MERGED_KEYS, message)
     }
 
     /// With several subtasks, a delete can overtake the change that moves a child row away, and then cascade to that row. So
@@ -407,8 +393,12 @@ impl<'a> TableWriter<'a> {
         };
         range.end = (first + 1..range.end).find(is_delete).unwrap_or(range.end);
         let transaction = self.transaction(planner, &[]);
-        let began = Instant::now();
+        let mut began = Instant::now();
         while is_delete(&first) && transaction.cascades(connection, first).await? {
+            // The other subtasks move no children while the cluster has no leader.
+            if !self.context.may_write() {
+                began = Instant::now();
+            }
             if began.elapsed() >= CHILDREN_WAIT {
                 let message = format!(
                     "the delete of {} would cascade to other rows of the table, whose earlier changes another subtask may \

@@ -2,6 +2,7 @@
 
 use super::plan::{ChangeBuffer, StatementBatch};
 use super::target::TargetTable;
+use super::{POLL_INTERVAL, WriterContext};
 use crate::connection::{SqlConnection, with_timeout};
 use crate::mysql::MySql;
 use crate::postgres::Postgres;
@@ -9,6 +10,7 @@ use crate::table::Parameter;
 use crate::{Error, JdbcErrorKind, TableDefinition, WriterFence};
 use futures::{StreamExt, stream};
 use std::time::Duration;
+use tokio::time::sleep;
 
 /// Statements that are sent to PostgreSQL ahead of their answers. It hides the round trips of small statements.
 const PIPELINED_MAX: usize = 256;
@@ -22,6 +24,15 @@ pub(super) struct WriteTransaction<'a> {
     pub batches: &'a [StatementBatch],
     /// For each statement.
     pub deadline: Duration,
+    pub context: &'a dyn WriterContext,
+}
+
+/// How a transaction ends that the database has not refused.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum TransactionEnd {
+    Committed,
+    /// [`WriterContext::may_write`] has forbidden the commit.
+    RolledBack,
 }
 
 impl<'a> WriteTransaction<'a> {
@@ -72,15 +83,38 @@ impl<'a> WriteTransaction<'a> {
         Ok(has_child)
     }
 
+    /// Commits it once the attempt may write. It holds no locks while it waits, because that may last as long as a lost quorum.
+    pub(super) async fn commit(
+        &self,
+        connection: &mut SqlConnection,
+        fence: Option<WriterFence>,
+    ) -> Result<(), Error> {
+        loop {
+            while !self.context.may_write() {
+                sleep(POLL_INTERVAL).await;
+            }
+            let end = match connection {
+                SqlConnection::Postgres(postgres) => {
+                    postgres.watched(self.on_postgres(postgres, fence)).await?
+                }
+                SqlConnection::MySql(mysql) => self.on_mysql(mysql).await?,
+            };
+            if end == TransactionEnd::Committed {
+                return Ok(());
+            }
+        }
+    }
+
     /// With a fence id, the transaction first checks that no newer attempt is connected.
-    pub(super) async fn on_postgres(
+    async fn on_postgres(
         &self,
         postgres: &Postgres,
         fence: Option<WriterFence>,
-    ) -> Result<(), Error> {
+    ) -> Result<TransactionEnd, Error> {
         let Err(error) = self.before_commit(postgres, fence).await else {
-            let committed = with_timeout(self.deadline, postgres.batch("COMMIT")).await;
-            return committed.map_err(|error| match error.kind {
+            let (statement, end) = self.end();
+            let ended = with_timeout(self.deadline, postgres.batch(statement)).await;
+            return ended.map(|()| end).map_err(|error| match error.kind {
                 JdbcErrorKind::Constraint | JdbcErrorKind::Conflict => {
                     error.with_kind(JdbcErrorKind::DeferredConstraint)
                 }
@@ -112,6 +146,14 @@ impl<'a> WriteTransaction<'a> {
         }
     }
 
+    /// The statement that ends a transaction whose other statements have succeeded.
+    fn end(&self) -> (&'static str, TransactionEnd) {
+        match self.context.may_write() {
+            true => ("COMMIT", TransactionEnd::Committed),
+            false => ("ROLLBACK", TransactionEnd::RolledBack),
+        }
+    }
+
     async fn before_commit(&self, postgres: &Postgres, fence: Option<WriterFence>) -> Result<(), Error> {
         let mut begin = postgres.begin().to_owned();
         if self.target.has_deferrable_constraints {
@@ -135,7 +177,7 @@ impl<'a> WriteTransaction<'a> {
         Ok(())
     }
 
-    pub(super) async fn on_mysql(&self, mysql: &mut MySql) -> Result<(), Error> {
+    async fn on_mysql(&self, mysql: &mut MySql) -> Result<TransactionEnd, Error> {
         let lacks_key_index = self.target.lacks_key_index(self.table);
         let needs_transaction = match lacks_key_index {
             // A search without an index locks the whole table, so transactions of subtasks would deadlock. Where the order
@@ -147,17 +189,18 @@ impl<'a> WriteTransaction<'a> {
             false => self.batches.len() > 1,
         };
         if !needs_transaction {
-            return self.apply(mysql, lacks_key_index).await;
+            self.apply(mysql, lacks_key_index).await?;
+            return Ok(TransactionEnd::Committed);
         }
         with_timeout(self.deadline, mysql.number("START TRANSACTION")).await?;
         let applied = self.apply(mysql, lacks_key_index).await;
-        let end = match &applied {
-            Ok(()) => "COMMIT",
-            Err(error) if error.kind == JdbcErrorKind::Transient => return applied,
-            Err(_) => "ROLLBACK",
+        let (statement, end) = match &applied {
+            Ok(()) => self.end(),
+            Err(error) if error.kind == JdbcErrorKind::Transient => return Err(error.clone()),
+            Err(_) => ("ROLLBACK", TransactionEnd::RolledBack),
         };
-        with_timeout(self.deadline, mysql.number(end)).await?;
-        applied
+        with_timeout(self.deadline, mysql.number(statement)).await?;
+        applied.map(|()| end)
     }
 
     async fn apply(&self, mysql: &mut MySql, lacks_key_index: bool) -> Result<(), Error> {

@@ -155,6 +155,7 @@ impl LeaderCore {
             timeout_ms: self.longest_timeout_ms,
             log_write_ms: self.log_write.peak_ms(now.mono_ms),
             probe,
+            is_quorum_late: false,
             clock_ms: None,
         }
     }

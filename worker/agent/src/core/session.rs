@@ -133,8 +133,11 @@ impl LeaderSession {
         )));
         if let Some((_, sent)) = self.timed.take_if(|(sequence, _)| *sequence <= reply.sequence) {
             self.round_trip = self.round_trip.max(now.duration_since(sent));
-            let clock_ms = reply.clock_ms;
-            out.push(AgentEffect::Answered { sent, clock_ms });
+            out.push(AgentEffect::Answered {
+                sent,
+                clock_ms: reply.clock_ms,
+                is_quorum_late: reply.is_quorum_late,
+            });
         }
         if let Some(request) = reply.probe.filter(|request| request.round != self.probe_round) {
             self.probe_round = request.round;

@@ -296,7 +296,8 @@ fn a_successor_is_searched_while_a_slow_leader_gets_more_time() {
         effects[2],
         AgentEffect::Answered {
             sent: first_heartbeat,
-            clock_ms: None
+            clock_ms: None,
+            is_quorum_late: false,
         }
     );
     assert_eq!(agent.time_until("Detach"), 3 * TIMEOUT);
