@@ -21,6 +21,7 @@ mod location;
 mod manifest;
 mod marker;
 mod outages;
+pub mod mounts;
 pub mod output_directory;
 mod pages;
 mod parents;

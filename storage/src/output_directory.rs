@@ -2,15 +2,15 @@
 //!
 //! A worker sees the job's directory if it finds the job's marker file there, or if the path is on the job's file system.
 //! The marker covers workers that mount the directory differently, and the file system covers a loader that has deleted the
-//! marker. docs/internals/adr/0068 has the reasons.
+//! marker. docs/internals/adr/0068 has the reasons, and 0112 those of the checks before a job's first write.
 
 use crate::create_dirs_durably;
+use crate::mounts::{Mount, declared_points, is_mounted_at, mount_of, resolve};
 use holdfast_common::JobId;
 use holdfast_proto::snapshot::OutputDirectory;
-use std::fmt::Write as _;
+use std::ffi::OsStr;
 use std::fs::File;
 use std::io::Write as _;
-use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
 
 /// Why a worker cannot use an output directory.
@@ -18,8 +18,8 @@ use std::path::{Path, PathBuf};
 pub enum OutputDirectoryError {
     /// Another directory is at its path, or none.
     #[error(
-        "the job's output directory '{}' is not mounted on this worker: the job has written to {expected}, and the path is on \
-         {found} here. Mount the directory. If it has moved on purpose, create the empty file '{}'",
+        "the job's output directory '{}' is not mounted on this worker: {evidence}, and the path is on {found} here. Mount \
+         the directory. If it has moved on purpose, create the empty file '{}'",
         .path.display(),
         .marker.display()
     )]
@@ -27,8 +27,8 @@ pub enum OutputDirectoryError {
         path: PathBuf,
         /// The job's marker file in it.
         marker: PathBuf,
-        /// The job's file system.
-        expected: String,
+        /// What shows that the path belongs on another file system.
+        evidence: String,
         /// This worker's file system.
         found: String,
     },
@@ -53,6 +53,71 @@ impl JobDirectory {
         self.path.join(format!(".holdfast-{}", self.job))
     }
 
+    fn not_mounted(&self, evidence: String) -> OutputDirectoryError {
+        OutputDirectoryError::NotMounted {
+            path: self.path.clone(),
+            marker: self.marker(),
+            evidence,
+            found: mount_of(&self.path),
+        }
+    }
+
+    /// The entry of this directory's path.
+    #[must_use]
+    pub fn among<'a>(&self, directories: &'a [OutputDirectory]) -> Option<&'a OutputDirectory> {
+        let path = self.path.display().to_string();
+        directories.iter().find(|directory| directory.path == path)
+    }
+
+    /// Checks a directory that is new to the job against this machine's configuration, and against the `mount_points` of the
+    /// cluster's workers.
+    ///
+    /// # Errors
+    /// If the path is below a mount point on which nothing is mounted here, and has no marker.
+    pub fn require_mount(&self, mount_points: &[String]) -> Result<(), OutputDirectoryError> {
+        self.require_mount_by(Path::new("/etc"), mount_points)
+    }
+
+    fn require_mount_by(&self, etc: &Path, mount_points: &[String]) -> Result<(), OutputDirectoryError> {
+        if self.has_marker() {
+            return Ok(());
+        }
+        let (path, own) = (resolve(&self.path), Mount::of(&self.path).point);
+        let is_missing = |point: &Path| path.starts_with(point) && !own.starts_with(point);
+        if let Some((point, file)) = declared_points(etc)
+            .into_iter()
+            .find(|(point, _)| is_missing(point))
+        {
+            let evidence = format!("{} declares a mount at '{}'", file.display(), point.display());
+            return Err(self.not_mounted(evidence));
+        }
+        // A file server has the directory on another file system than its clients, but not at a bare mount point.
+        let mut points = mount_points.iter().map(Path::new);
+        match points.find(|point| is_missing(point) && is_bare(point, &path)) {
+            Some(point) => {
+                Err(self.not_mounted(format!("a worker has reported a mount at '{}'", point.display())))
+            }
+            None => Ok(()),
+        }
+    }
+
+    /// Checks a directory against those that the job's ancestor has written. A user may have moved the output since, with its
+    /// files, or replaced its file system.
+    ///
+    /// # Errors
+    /// If the path has left the mount point that it was below, and has no files.
+    pub fn require_earlier_mount(&self, earlier: &[OutputDirectory]) -> Result<(), OutputDirectoryError> {
+        let Some(OutputDirectory { mount, .. }) = self.among(earlier) else {
+            return Ok(());
+        };
+        let has_left_mount =
+            !is_mounted_at(mount, Path::new("/")) && !is_mounted_at(mount, &Mount::of(&self.path).point);
+        match has_left_mount && is_empty_or_missing(&self.path) {
+            true => Err(self.not_mounted(format!("the job that it continues has written to {mount}"))),
+            false => Ok(()),
+        }
+    }
+
     /// The identity of the directory that this process sees. It writes nothing.
     ///
     /// # Errors
@@ -62,7 +127,7 @@ impl JobDirectory {
         let mount = mount_of(&self.path);
         let content = std::fs::read_to_string(self.marker()).ok();
         let marked = content.as_deref().map(str::trim);
-        let id = match known.iter().find(|known| known.path == path) {
+        let id = match self.among(known) {
             None => marked.filter(|id| !id.is_empty()).unwrap_or(&mount).to_owned(),
             // An empty marker is the user's.
             Some(known)
@@ -70,14 +135,7 @@ impl JobDirectory {
             {
                 known.id.clone()
             }
-            Some(known) => {
-                return Err(OutputDirectoryError::NotMounted {
-                    path: self.path.clone(),
-                    marker: self.marker(),
-                    expected: known.mount.clone(),
-                    found: mount,
-                });
-            }
+            Some(known) => return Err(self.not_mounted(format!("the job has written to {}", known.mount))),
         };
         Ok(OutputDirectory {
             path,
@@ -120,43 +178,25 @@ impl JobDirectory {
     }
 }
 
-/// Describes the file system that has `path`, or would have it. The text is the same on all machines that mount one network
-/// file system at one place, so it has no device number.
-#[must_use]
-pub fn mount_of(path: &Path) -> String {
-    let existing = path.ancestors().find_map(|above| above.canonicalize().ok());
-    let table = std::fs::read("/proc/self/mountinfo").unwrap_or_default();
-    let mount = existing.and_then(|existing| innermost_mount(&String::from_utf8_lossy(&table), &existing));
-    let (point, kind) = mount.unwrap_or_else(|| (PathBuf::from("/"), "a file system".to_owned()));
-    let mut text = format!("{kind} at '{}'", point.display());
-    if point.parent().is_none() {
-        // Machines from one image have the same root file system, and do not share it.
-        let host = std::fs::read_to_string("/proc/sys/kernel/hostname").unwrap_or_default();
-        let _ = write!(text, " of host '{}'", host.trim());
-    }
-    if let Ok(root) = std::fs::metadata(&point) {
-        let created = root.created().ok();
-        let created = created.and_then(|created| created.duration_since(std::time::UNIX_EPOCH).ok());
-        let seconds = created.unwrap_or_default().as_secs();
-        let _ = write!(text, " (inode {}, created {seconds})", root.ino());
-    }
-    text
+fn is_empty_or_missing(directory: &Path) -> bool {
+    has_only(directory, None)
 }
 
-/// The mount point and the type of the file system that has a canonical path, by a table in the form of `mountinfo`.
-fn innermost_mount(table: &str, path: &Path) -> Option<(PathBuf, String)> {
-    let mounts = table.lines().filter_map(|line| {
-        let point = line.split(' ').nth(4)?;
-        let kind = line.split_once(" - ")?.1.split(' ').next()?;
-        let escapes = [("\\040", " "), ("\\011", "\t"), ("\\012", "\n"), ("\\134", "\\")];
-        let point = escapes
-            .into_iter()
-            .fold(point.to_owned(), |text, (code, plain)| text.replace(code, plain));
-        Some((PathBuf::from(point), kind.to_owned()))
-    });
-    // Of several mounts at one point, the last one is on top.
-    let above = mounts.filter(|(point, _)| path.starts_with(point));
-    above.max_by_key(|(point, _)| point.as_os_str().len())
+/// Whether a directory is missing, or has no other entry than this one.
+fn has_only(directory: &Path, name: Option<&OsStr>) -> bool {
+    match std::fs::read_dir(directory) {
+        Ok(mut entries) => entries.all(|entry| entry.is_ok_and(|entry| Some(&*entry.file_name()) == name)),
+        Err(error) => error.kind() == std::io::ErrorKind::NotFound,
+    }
+}
+
+/// Whether a mount point has nothing but the directories that lead to `path`.
+fn is_bare(point: &Path, path: &Path) -> bool {
+    let mut below = path.ancestors().take_while(|directory| *directory != point);
+    is_empty_or_missing(path)
+        && below.all(|directory| {
+            (directory.parent()).is_some_and(|parent| has_only(parent, directory.file_name()))
+        })
 }
 
 #[cfg(test)]
@@ -223,12 +263,65 @@ mod tests {
     }
 
     #[test]
-    fn a_path_is_on_the_topmost_of_its_innermost_mounts() {
-        let table = "1 0 8:1 / / rw shared:1 - ext4 /dev/sda1 rw\n\
-                     2 1 0:40 / /my\\040data rw - autofs systemd-1 rw\n\
-                     3 2 0:41 / /my\\040data rw shared:2 master:3 - nfs4 files:/export rw\n";
-        let mount = |path: &str| innermost_mount(table, Path::new(path)).unwrap();
-        assert_eq!(mount("/my data/out"), ("/my data".into(), "nfs4".to_owned()));
-        assert_eq!(mount("/my database"), ("/".into(), "ext4".to_owned()));
+    fn a_declared_mount_is_required_until_a_user_marks_the_directory() {
+        let (root, etc) = (tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
+        let directory = directory(&root);
+        let check = |point: &Path| {
+            std::fs::write(
+                etc.path().join("fstab"),
+                format!("a:/b {} nfs\n", point.display()),
+            )
+            .unwrap();
+            directory.require_mount_by(etc.path(), &[])
+        };
+        let exports = resolve(&root.path().join("exports"));
+        for other in [
+            Mount::of(root.path()).point,
+            "/".into(),
+            exports.with_file_name("export"),
+        ] {
+            check(&other).unwrap();
+        }
+        std::fs::create_dir_all(directory.path.join("written before")).unwrap();
+        let error = check(&exports).unwrap_err().to_string();
+        assert!(
+            error.contains("is not mounted") && error.contains("fstab"),
+            "{error}"
+        );
+        std::fs::write(directory.marker(), "").unwrap();
+        check(&exports).unwrap();
+    }
+
+    #[test]
+    fn another_workers_mount_is_required_only_at_a_bare_mount_point() {
+        let root = tempfile::tempdir().unwrap();
+        let directory = directory(&root);
+        let elsewhere = [resolve(root.path()).display().to_string()];
+        let check = || directory.require_mount_by(root.path(), &elsewhere);
+        assert!(check().is_err());
+        std::fs::create_dir_all(&directory.path).unwrap();
+        assert!(check().is_err());
+        // This worker may be the file server.
+        for name in ["other", "exports/other", "exports/out/other"] {
+            std::fs::write(root.path().join(name), "").unwrap();
+            check().unwrap();
+            std::fs::remove_file(root.path().join(name)).unwrap();
+        }
+    }
+
+    #[test]
+    fn a_restored_job_requires_the_earlier_mount_or_its_output() {
+        let root = tempfile::tempdir().unwrap();
+        let directory = directory(&root);
+        let check = |mount: String| {
+            let [earlier] = elsewhere(&directory);
+            directory.require_earlier_mount(&[OutputDirectory { mount, ..earlier }])
+        };
+        let point = Mount::of(root.path()).point;
+        check(format!("replaced at '{}' (inode 2, created 1)", point.display())).unwrap();
+        check("ext4 at '/' of host 'another'".to_owned()).unwrap();
+        assert!(check("nfs4 at '/data'".to_owned()).is_err());
+        std::fs::create_dir_all(directory.path.join("moved=along")).unwrap();
+        check("nfs4 at '/data'".to_owned()).unwrap();
     }
 }

@@ -8,7 +8,7 @@ use holdfast_aws::AwsRole;
 use holdfast_common::limits::STORAGE_DEADLINE;
 use holdfast_common::location::StoreKind;
 use holdfast_runtime::io_pool;
-use holdfast_storage::output_directory::mount_of;
+use holdfast_storage::mounts::mount_of;
 use holdfast_storage::{ObjectLocation, S3Settings, StoreSettings};
 use object_store::path::Path;
 use object_store::{ObjectStore, ObjectStoreExt, PutMode};

@@ -125,6 +125,8 @@ pub struct Registration {
     pub leaving: bool,
     /// Its `user-code.mode` is not `disabled`.
     pub allows_user_code: bool,
+    /// Where it has file systems mounted.
+    pub mount_points: Vec<String>,
     pub reports: Vec<ReportedAttempt>,
     /// The copies of checkpoints on its disk.
     pub local_states: LocalStates,

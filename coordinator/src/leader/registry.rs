@@ -71,6 +71,8 @@ pub struct WorkerEntry {
     pub leaving: bool,
     /// It runs functions in Java and Python; false until it has registered with this leader.
     pub allows_user_code: bool,
+    /// Where it had file systems mounted when it registered with this leader.
+    pub mount_points: Vec<String>,
     /// Until when its jobs may stay while their next workers load their state. `None` if they may not.
     pub preload_until_ms: Option<u64>,
     pub link: WorkerConnection,
@@ -272,6 +274,7 @@ impl WorkerRegistry {
             started_ms: 0,
             leaving: false,
             allows_user_code: false,
+            mount_points: Vec::new(),
             preload_until_ms: None,
             link: WorkerConnection::Expected,
             last_contact_ms: now_ms,
@@ -364,6 +367,7 @@ impl WorkerRegistry {
             },
             leaving: hello.leaving,
             allows_user_code: hello.allows_user_code,
+            mount_points: hello.mount_points,
             preload_until_ms: None,
             local_states: hello.local_states,
             paused_jobs: hello.paused_jobs,

@@ -74,6 +74,7 @@ pub fn hello(session: SessionId, register: Register) -> Result<Registration, Wor
         leaving: register.leaving,
         follows_silent_leader: register.follows_silent_leader,
         allows_user_code: register.user_code,
+        mount_points: register.mount_points,
         local_states: local_states(register.local_states)?,
         paused_jobs: register
             .paused_jobs

@@ -1,6 +1,6 @@
 //! Output directories that are unmounted or emptied under a job. A link to `/dev/shm` stands for the mount.
 
-use anyhow::{Result, ensure};
+use anyhow::{Context as _, Result, ensure};
 use std::ops::Range;
 use std::path::Path;
 use std::time::Instant;
@@ -18,11 +18,15 @@ fn mount(cluster: &Cluster, target: &Path) -> Result<()> {
     Ok(std::fs::rename(link, cluster.home().join("mount"))?)
 }
 
-/// Starts a job that copies numbers, and writes other lines to a dead-letter table.
 fn copy(cluster: &Cluster, copies: &Path, rejected: &Path) -> Result<JobId> {
+    std::fs::create_dir(cluster.home().join("in"))?;
+    cluster.submit_running(&script(cluster, copies, rejected))
+}
+
+/// Copies numbers, and writes other lines to a dead-letter table.
+fn script(cluster: &Cluster, copies: &Path, rejected: &Path) -> String {
     let input = cluster.home().join("in");
-    std::fs::create_dir(&input)?;
-    cluster.submit_running(&format!(
+    format!(
         "SET 'execution.checkpointing.interval' = '200 ms';
 {}{}CREATE TABLE files (n BIGINT) WITH ('connector' = 'filesystem', 'path' = '{}', 'format' = 'csv',
   'source.monitor-interval' = '100 ms', 'dead-letter.table' = 'rejected');
@@ -30,7 +34,7 @@ INSERT INTO copies SELECT n FROM files;\n",
         csv_table("rejected", "record_value STRING, origin STRING", rejected),
         csv_table("copies", "n BIGINT", copies),
         input.display(),
-    ))
+    )
 }
 
 fn feed(cluster: &Cluster, numbers: Range<u64>) -> Result<()> {
@@ -44,6 +48,18 @@ fn wait_rows(output: &Path, rows: u64) -> Result<()> {
     wait::until_true("each row once", LATER, || {
         oracle::check_numbers(&visible_lines(output)?, rows).map(|()| true)
     })
+}
+
+fn wait_for_mount_problem(cluster: &Cluster, bare: &Path) -> Result<()> {
+    wait::until_true("a problem that names the mount", LATER, || {
+        let problems = cluster.rest().get("/v1/problems", SOON)?;
+        Ok(problems.to_string().contains("is not mounted on this worker"))
+    })?;
+    ensure!(
+        bare.read_dir()?.next().is_none(),
+        "the worker has written below the mount point"
+    );
+    Ok(())
 }
 
 fn kill_worker(cluster: &Cluster) -> Result<()> {
@@ -66,14 +82,33 @@ fn a_job_waits_for_the_mount_of_a_dead_letter_table_that_has_no_rows_yet() {
         mount(cluster, &bare)?;
         kill_worker(cluster)?;
         feed(cluster, 10..20)?;
-        wait::until_true("a problem that names the mount", LATER, || {
-            let problems = cluster.rest().get("/v1/problems", SOON)?;
-            Ok(problems.to_string().contains("is not mounted on this worker"))
-        })?;
-        ensure!(
-            bare.read_dir()?.next().is_none(),
-            "the worker has written below the mount point"
-        );
+        wait_for_mount_problem(cluster, &bare)?;
+        mount(cluster, disk.path())?;
+        wait_rows(&copies, 20)
+    });
+}
+
+#[test]
+fn a_restored_job_waits_for_the_mount_of_its_earlier_output() {
+    with_cluster("output-restored", Options::sized(1, 1), |cluster| {
+        let disk = tempfile::tempdir_in("/dev/shm")?;
+        let bare = cluster.home().join("bare");
+        std::fs::create_dir(&bare)?;
+        mount(cluster, disk.path())?;
+        let copies = cluster.home().join("mount/copies");
+        let id = copy(cluster, &copies, &cluster.out("rejected"))?;
+        feed(cluster, 0..10)?;
+        wait_rows(&copies, 10)?;
+        let stop = cluster.operate(&id, "stop", "{}")?;
+        cluster.wait_state(&id, "FINISHED", LATER)?;
+        mount(cluster, &bare)?;
+        feed(cluster, 10..20)?;
+        let savepoint = stop["location"].as_str().context("no savepoint")?;
+        let script = script(cluster, &copies, &cluster.out("rejected"));
+        cluster.submit(&format!(
+            "SET 'execution.state-recovery.path' = '{savepoint}'; {script}"
+        ))?;
+        wait_for_mount_problem(cluster, &bare)?;
         mount(cluster, disk.path())?;
         wait_rows(&copies, 20)
     });

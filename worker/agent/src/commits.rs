@@ -37,6 +37,8 @@ pub struct CommitWork {
     pub sinks: Vec<SinkCommittables>,
     /// The local directories that the job has written.
     pub directories: Vec<OutputDirectory>,
+    /// Those of the job that it continues, until it has its own.
+    pub earlier_directories: Vec<OutputDirectory>,
     /// No attempt follows, so the job's markers are removed from its directories.
     pub removes_markers: bool,
     /// Undo what later checkpoints and abandoned attempts left behind.
@@ -158,6 +160,7 @@ async fn commit_slice(
         checkpoint,
         sinks: command.sinks,
         directories: command.output_directories,
+        earlier_directories: command.earlier_directories,
         removes_markers: command.removes_markers,
         recover: id.recover,
         output_kept_through: Some(CheckpointId(command.output_kept_through)).filter(|id| id.0 > 0),
@@ -364,15 +367,12 @@ fn on_files<T>(work: &CommitWork, sink: &dyn Sink, call: impl FnOnce() -> T) -> 
 /// Fails in a way that makes the leader ask another worker, unless this one sees the job's directory. A file that is missing
 /// here would otherwise count as lost. Restores a marker that a loader has deleted.
 fn check_directory(directory: &JobDirectory, work: &CommitWork) -> Result<(), ConnectorError> {
-    let path = directory.path.display().to_string();
-    let is_in_use = !work.removes_markers && work.directories.iter().any(|known| known.path == path);
-    let found = match is_in_use {
-        true => directory.mark(&work.directories),
-        false => directory.identify(&work.directories),
+    let checked = match directory.among(&work.directories) {
+        _ if work.removes_markers => directory.identify(&work.directories).map(drop),
+        Some(_) => directory.mark(&work.directories).map(drop),
+        None => directory.require_earlier_mount(&work.earlier_directories),
     };
-    found
-        .map(drop)
-        .map_err(|e| ConnectorError::io(e.to_string()).caused_by(e))
+    checked.map_err(|e| ConnectorError::io(e.to_string()).caused_by(e))
 }
 
 /// An injected error simulates output that could not be reached.
@@ -515,6 +515,7 @@ mod tests {
                 committables: vec![holdfast_proto::snapshot::Committable::default()],
             }],
             directories: Vec::new(),
+            earlier_directories: Vec::new(),
             removes_markers: false,
             recover,
             output_kept_through: None,

@@ -137,9 +137,10 @@ impl LeaderConnection {
     fn make_register(&self) -> MakeRegister {
         let services = Arc::clone(&self.services);
         let (registration, started) = (Arc::clone(&self.registration), self.started);
-        // These read files of the control group. A search retries often, and must leave the CPU to an election on this host.
+        // These read files of the kernel. A search retries often, and must leave the CPU to an election on this host.
         let cpu_cores = host::cpu_cores();
         let memory_bytes = holdfast_worker::memory::limit_bytes(&services.settings);
+        let mount_points = holdfast_storage::mounts::mount_points();
         Arc::new(move || {
             let paused = services.source_pauses.paused_jobs().into_iter();
             let register = Register {
@@ -150,6 +151,7 @@ impl LeaderConnection {
                 memory: services.engine.memory_report(),
                 local_states: services.local_states(),
                 paused_jobs: paused.map(|job| job.to_bytes().to_vec().into()).collect(),
+                mount_points: mount_points.clone(),
                 ..services.identity.clone()
             };
             let state = *registration.lock();

@@ -150,7 +150,13 @@ pub(crate) fn claim(
         }
     }
     let directories = paths.into_iter().map(|path| JobDirectory { job, path });
-    let claim = |directory: JobDirectory| directory.mark(&command.output_directories);
+    let claim = |directory: JobDirectory| {
+        if directory.among(&command.output_directories).is_none() {
+            directory.require_earlier_mount(&command.earlier_directories)?;
+            directory.require_mount(&command.mount_points)?;
+        }
+        directory.mark(&command.output_directories)
+    };
     Ok(LocalOutput {
         directories: directories.map(claim).collect::<Result<_, _>>()?,
         sinks,

@@ -17,7 +17,7 @@ use holdfast_dataflow::connector::{
     CommitScope, Committable, ConnectorError, ConnectorErrorKind, EarlyWrites, PrepareJob, Readiness,
     RowKind, Sink, SinkContext, SinkPace, SinkProperties, SinkWriter,
 };
-use holdfast_storage::output_directory::mount_of;
+use holdfast_storage::mounts::mount_of;
 use rustix::fs::{CWD, RenameFlags};
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeSet;

@@ -10,7 +10,7 @@ use holdfast_common::backoff::Backoff;
 use holdfast_machine::command::Command;
 use holdfast_machine::state::Attempt;
 use holdfast_proto::snapshot::OutputDirectory;
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 /// The restart delay after a worker has not seen a directory. The longest one is how soon a job notices a repaired mount.
 const REFUSAL_BACKOFF: Backoff = Backoff::from_millis(50, 5_000);
@@ -115,6 +115,29 @@ impl DirectoryReports {
         self.leave_unmounted(ctx, found.worker, &reason);
         false
     }
+}
+
+/// Until a restored job has directories of its own: those of its latest ancestor that the log has with any.
+pub(super) fn earlier_directories(ctx: &Ctx<'_>) -> Vec<OutputDirectory> {
+    if !ctx.job.output_directories.is_empty() {
+        return Vec::new();
+    }
+    let ancestors = ctx.job.ancestors.iter().rev();
+    let ancestors = ancestors.filter_map(|origin| ctx.state.jobs.get(&origin.job));
+    let mut written = ancestors.map(|ancestor| &ancestor.output_directories);
+    written
+        .find(|written| !written.is_empty())
+        .cloned()
+        .unwrap_or_default()
+}
+
+/// The mount points of all workers, if the attempt may be the first one to write a directory (docs/internals/adr/0112).
+pub(super) fn mount_points(ctx: &Ctx<'_>) -> Vec<String> {
+    if ctx.job.checkpoint_stats.completed > 0 && ctx.job.replaced.is_none() {
+        return Vec::new();
+    }
+    let points = ctx.registry.iter().flat_map(|worker| &worker.mount_points);
+    BTreeSet::from_iter(points).into_iter().cloned().collect()
 }
 
 /// Proposes the directories that a running attempt writes, if the log has others. The entry precedes the attempt's first

@@ -63,6 +63,19 @@ fn a_first_attempt_starts_on_the_directory_that_most_workers_see() {
 }
 
 #[test]
+fn a_new_job_leaves_the_workers_without_a_mount_that_an_idle_worker_has() {
+    for mounted in 0..3 {
+        let mut harness = LeaderHarness::new(3, 1, 1, 5);
+        (0..3).for_each(|worker| mount(&mut harness, worker, "own", false));
+        mount(&mut harness, mounted, "shared", false);
+        harness.workers[mounted].mount_points = vec!["/data".to_owned()];
+        harness.lead();
+        harness.submit(1, NO_RESTARTS);
+        assert_eq!(runs_on_shared(&mut harness), [format!("w{mounted}")]);
+    }
+}
+
+#[test]
 fn a_directory_that_existed_outweighs_one_that_a_worker_has_created() {
     let mut harness = cluster(&["own", "own", "shared"], 3);
     mount(&mut harness, 2, "shared", true);

@@ -3,6 +3,7 @@
 use super::last_target;
 use super::lost_transactions::reports_loss;
 use crate::leader::commit::{CommitTarget, CommitTask};
+use crate::leader::supervisor::directories::earlier_directories;
 use crate::leader::supervisor::phase::JobPhase;
 use crate::leader::supervisor::{Ctx, assignment, final_checkpoint, restore_of, workers_of};
 use crate::leader::topology::JobTopology;
@@ -41,6 +42,7 @@ pub(super) fn commit_body(ctx: &Ctx<'_>, task: &CommitTask, by_former_plan: bool
         slice: part.slice,
         slices: part.slices,
         output_directories: job.output_directories.clone(),
+        earlier_directories: earlier_directories(ctx),
         removes_markers: is_last_in_directories(job, task),
         last_checkpoint: last_checkpoint(job, task),
         output_kept_through: job.output_kept_through.0,

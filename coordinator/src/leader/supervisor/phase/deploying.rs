@@ -8,7 +8,7 @@ use super::JobPhase;
 use super::running::{is_active, record_running, send_start};
 use crate::leader::input::FromWorker;
 use crate::leader::supervisor::commits::recovery_target;
-use crate::leader::supervisor::directories::DirectoryReports;
+use crate::leader::supervisor::directories::{DirectoryReports, earlier_directories, mount_points};
 use crate::leader::supervisor::dry_runs::{failed_records, retries_rejected_rows};
 use crate::leader::supervisor::failures::{DetectedCause, DetectedFailure};
 use crate::leader::supervisor::{Ctx, Flow, JobEvent, JobPart, PartWatch};
@@ -61,14 +61,16 @@ impl JobPart for AttemptDeployment {
                     true => INHERITED_DEADLINE_MS,
                     false => millis(DEPLOY_DEADLINE),
                 });
+                let mount_points = mount_points(ctx);
                 for worker in &self.waiting {
-                    send_deploy(ctx, attempt, *worker);
+                    send_deploy(ctx, attempt, *worker, mount_points.clone());
                 }
             }
             JobEvent::Attached(worker)
                 if ctx.phase() == JobPhase::Deploying && self.waiting.contains(worker) =>
             {
-                send_deploy(ctx, attempt, *worker);
+                let mount_points = mount_points(ctx);
+                send_deploy(ctx, attempt, *worker, mount_points);
             }
             JobEvent::Message(worker, message) => self.on_message(ctx, attempt, *worker, message),
             _ => {}
@@ -207,7 +209,7 @@ impl AttemptDeployment {
 }
 
 /// Sends `Deploy` unless the worker reports the attempt already.
-fn send_deploy(ctx: &mut Ctx<'_>, attempt: &Attempt, worker: Incarnation) {
+fn send_deploy(ctx: &mut Ctx<'_>, attempt: &Attempt, worker: Incarnation, mount_points: Vec<String>) {
     let job = ctx.job;
     // An attempt is only started once there is a plan.
     let Some(shape) = ctx.shared.plans.shape().filter(|_| ctx.report(worker).is_none()) else {
@@ -242,6 +244,8 @@ fn send_deploy(ctx: &mut Ctx<'_>, attempt: &Attempt, worker: Incarnation) {
         state_mapping: restored.and_then(|id| state_mapping(job, id)).unwrap_or_default(),
         dry_run: job.blocked.needs_dry_run(),
         output_directories: job.output_directories.clone(),
+        earlier_directories: earlier_directories(ctx),
+        mount_points,
         retry_rejected_rows: retries_rejected_rows(ctx, attempt),
         failed_records: failed_records(ctx, attempt),
         accepted_losses: job.accepted_losses.iter().map(|loss| loss.0).collect(),

@@ -456,6 +456,7 @@ impl LeaderHarness {
                 leaving: worker.leaving,
                 memory: worker.memory.clone(),
                 locality: worker.locality.clone(),
+                mount_points: worker.mount_points.clone(),
                 local_states: worker.local_states.clone(),
                 reports: worker.reports(),
                 paused_jobs: paused.map(|((job, _), _)| *job).collect(),

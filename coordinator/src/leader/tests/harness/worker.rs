@@ -43,6 +43,8 @@ pub struct FakeWorker {
     pub cached_plans: Vec<String>,
     /// What it finds at the path of the job's output directory.
     pub directory: Option<holdfast_proto::snapshot::OutputDirectory>,
+    /// The output directory is below each mount point that any worker has.
+    pub mount_points: Vec<String>,
 }
 
 #[derive(Debug, Clone, Default)]
@@ -154,7 +156,8 @@ impl LeaderHarness {
                     return;
                 }
                 let mut directories = worker.directory.iter().zip(&m.output_directories);
-                if directories.any(|(own, known)| own.id != known.id) {
+                let is_bare = (m.mount_points.iter()).any(|point| !worker.mount_points.contains(point));
+                if is_bare || directories.any(|(own, known)| own.id != known.id) {
                     worker.outbox.push_back(FromWorker::DeployFailed {
                         job,
                         attempt,
