@@ -123,7 +123,8 @@ plan_rules! {
     ViewGuards, view_guards, "view-guards", since 5:
         "a condition guards the function calls in the views below it";
     UpdatingViewGuards, updating_view_guards, "updating-view-guards", since 6:
-        "a condition also guards the views below a non-deterministic call over updating rows in a job with a join";
+        "a condition also guards the views below a non-deterministic call if they call a non-deterministic function, or have \
+        updating rows in a job with a join";
     AppendOnlySinks, append_only_sinks, "append-only-sinks", since 6:
         "a sink that cannot apply retractions is append-only";
 }

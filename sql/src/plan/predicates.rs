@@ -123,7 +123,7 @@ pub(super) fn rejects_values(condition: &Expr) -> bool {
 }
 
 /// Whether a condition may leave the OR that it is written in. One that rejects values may rely on the terms beside it.
-pub(super) fn is_movable(condition: &Expr) -> bool {
+pub(crate) fn is_movable(condition: &Expr) -> bool {
     is_harmless(condition)
         || is_key_candidate(condition) && !is_non_deterministic(condition) && !rejects_values(condition)
 }

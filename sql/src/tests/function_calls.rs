@@ -101,6 +101,18 @@ fn a_function_is_called_once_and_only_for_the_rows_that_reach_it() {
             &[false],
         ),
         (
+            "SELECT IF(k > 0, y, 0), NOW() FROM (SELECT k, draw(k) AS y FROM t)",
+            &[true],
+        ),
+        (
+            "SELECT y FROM (SELECT k, draw(k) AS y FROM t) WHERE y < RAND() AND y > 0.1",
+            &[false],
+        ),
+        (
+            "SELECT IF(k > 0, z, ''), y, UUID() FROM (SELECT k, draw(k) AS y, up(s) AS z FROM t) WHERE y < 0.5",
+            &[false, true],
+        ),
+        (
             "SELECT IF(is_valid(s), y, '') FROM (SELECT * FROM (SELECT s, up(s) AS y FROM t))",
             &[false, true],
         ),

@@ -5,6 +5,7 @@
 //! | `test.Twice` | scalar | Twice its argument, or three times if a jar has `v2` in its name |
 //! | `test.Strict` | scalar | Its argument. It throws for NULL and for a negative number. |
 //! | `test.Random` | scalar | A random number below 1,000, for any arguments. It claims to be deterministic. |
+//! | `test.Draw` | scalar | A random number below its argument. It throws unless that is positive. |
 //! | `test.Flaky` | scalar | Its argument. It throws in two calls of three, at random. |
 //! | `test.Exit` | scalar | Its runner crashes. |
 //! | `test.Series` | table | The numbers from 1 to its argument |
@@ -77,7 +78,7 @@ impl FunctionResolver for TestFunctionResolver {
     fn describe(&self, request: &DescribeRequest) -> Result<CallDescription, UdfError> {
         let class = request.function.class.as_str();
         let (kind, argument, result) = match class {
-            "test.Twice" | "test.Strict" | "test.Random" | "test.Flaky" | "test.Exit" => {
+            "test.Twice" | "test.Strict" | "test.Random" | "test.Draw" | "test.Flaky" | "test.Exit" => {
                 (FunctionKind::Scalar, "BIGINT", "BIGINT")
             }
             "test.Series" | "test.RandomRows" => (FunctionKind::Table, "BIGINT", "ROW<`n` BIGINT>"),
@@ -103,7 +104,7 @@ impl FunctionResolver for TestFunctionResolver {
             arguments: vec![argument.to_owned(); request.arguments.len()],
             result: result.to_owned(),
             accumulator: (kind == FunctionKind::Aggregate).then(|| layout.to_owned()),
-            is_deterministic: true,
+            is_deterministic: class != "test.Draw",
             can_retract: class == "test.Sum",
             can_merge: (kind == FunctionKind::Aggregate && !has_jar(&request.function, "released"))
                 .then_some(class != "test.Max" && !has_jar(&request.function, "unmerged")),
@@ -202,6 +203,7 @@ impl TestFunctionChannel {
             _ if argument == Some(BAD_NUMBER) => return None,
             "test.Twice" => vec![argument.map(|number| number * factor)],
             "test.Random" => vec![random(1000)],
+            "test.Draw" => vec![random(usize::try_from(argument?).ok().filter(|end| *end > 0)?)],
             "test.Flaky" => (self.shared.below(3) == 0).then(|| vec![argument])?,
             "test.Series" => (1..=argument.unwrap_or(0)).map(Some).collect(),
             "test.RandomRows" => (0..self.shared.below(4)).map(|_| random(5)).collect(),

@@ -34,7 +34,7 @@ pub(super) fn rewrite(
         false => plan,
     };
     let plan = time_zone::plan(plan, zone, pos)?;
-    let plan = non_deterministic::separate(plan, known_calls, guards_views, pos)?;
+    let plan = non_deterministic::separate(plan, known_calls, guards_views, pos, rules)?;
     let mut plan = function_calls::separate(plan, call_numbers, pos, rules)?;
     // The optimizer makes few passes. Each call that it drops as unread, and each one that moves, may give it more to do.
     loop {

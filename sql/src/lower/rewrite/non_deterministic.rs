@@ -9,6 +9,7 @@ use datafusion_common::tree_node::{Transformed, TreeNode};
 use datafusion_expr::logical_plan::{Filter, Projection};
 use datafusion_expr::utils::{conjunction, split_conjunction_owned};
 use datafusion_expr::{Expr, LogicalPlan, lit};
+use holdfast_common::plan_rules::PlanRules;
 use holdfast_functions::nondeterministic::{self, NonDeterministic};
 use std::collections::HashSet;
 use std::sync::Arc;
@@ -21,6 +22,7 @@ pub(super) fn separate(
     known: &mut Vec<Expr>,
     guards_views: &dyn Fn(&LogicalPlan) -> bool,
     pos: Pos,
+    rules: PlanRules,
 ) -> Result<LogicalPlan> {
     let separated = plan.transform_up(|node| {
         let has_calls = match &node {
@@ -29,7 +31,7 @@ pub(super) fn separate(
             _ => false,
         };
         let may_merge = has_calls && guards_views(&node);
-        let merged = may_merge.then(|| inline_below_non_deterministic(&node, pos));
+        let merged = may_merge.then(|| inline_below_non_deterministic(&node, rules, pos));
         match merged.flatten() {
             Some(merged) => merged.transform_up(|node| separate_node(node, known)),
             None => separate_node(node, known),

@@ -10,12 +10,16 @@ use crate::error::{self, DataFusionResult, Pos, Result};
 use crate::lower::branch::substitute;
 use crate::lower::rewrite::deferred_columns::{INLINED_PARTS_MAX, part_count, unguarded_columns};
 use crate::plan::nodes::window_tvf::LogicalWindowTvf;
+use crate::plan::predicates::{is_movable, is_non_deterministic};
 use crate::plan::{self, ExtensionNode, UdfCallSite, has_udf_call, pushdown};
 use datafusion_common::Column;
 use datafusion_common::tree_node::{Transformed, TreeNode};
 use datafusion_expr::logical_plan::Projection;
+use datafusion_expr::utils::split_conjunction_owned;
 use datafusion_expr::{Expr, LogicalPlan};
 use holdfast_common::limits::SQL_FUNCTION_CALLS_MAX;
+use holdfast_common::plan_rules::PlanRules;
+use holdfast_functions::nondeterministic::NonDeterministic;
 use holdfast_functions::typing;
 use std::borrow::Cow;
 use std::collections::BTreeSet;
@@ -33,23 +37,30 @@ pub(super) fn inline_guarded_calls(plan: LogicalPlan, pos: Pos) -> Result<Logica
 
 /// Merges a projection or a filter that has non-deterministic calls with its views, if the node of those calls would part a
 /// column from its guard. A filter goes below the columns, because their guards may come later. The views have no such calls.
-pub(in crate::lower) fn inline_below_non_deterministic(node: &LogicalPlan, pos: Pos) -> Option<LogicalPlan> {
+pub(in crate::lower) fn inline_below_non_deterministic(
+    node: &LogicalPlan,
+    rules: PlanRules,
+    pos: Pos,
+) -> Option<LogicalPlan> {
     let views = MergedViews::of(node, true, pos)?;
     let is_filter = matches!(node, LogicalPlan::Filter(_));
     let may_be_guarded = |column: &Expr| is_filter && needs_guard(column, views.guards_built_ins);
     let is_needed = views.has_guarded_call || views.columns.iter().any(may_be_guarded);
-    // A filter and a column no longer share a call.
-    let exprs = views.filters.iter().chain(&views.columns);
-    let is_repeatable = exprs
-        .flat_map(UdfCallSite::all_in)
-        .all(|site| site.call.description.is_deterministic);
-    if !is_needed || !is_repeatable {
+    let has_drawing_filter = views.filters.iter().any(has_non_deterministic_udf);
+    let draws = has_drawing_filter || views.columns.iter().any(has_non_deterministic_udf);
+    if !is_needed || draws && !rules.updating_view_guards {
         return None;
     }
-    views
-        .with_narrow_input(usize::from(is_filter), pos)?
-        .plan(node)
-        .ok()
+    let merged = match has_drawing_filter {
+        true => views.with_values_in_input(pos),
+        false => views.with_narrow_input(usize::from(is_filter), pos),
+    };
+    merged?.plan(node).ok()
+}
+
+fn has_non_deterministic_udf(expr: &Expr) -> bool {
+    let sites = UdfCallSite::all_in(expr);
+    sites.iter().any(|site| !site.call.description.is_deterministic)
 }
 
 /// Consecutive projections and filters, as expressions over the first node below them that is neither.
@@ -69,6 +80,11 @@ struct MergedViews<'a> {
 /// Whether a column must not be computed for rows that a condition keeps from it.
 fn needs_guard(column: &Expr, guards_built_ins: bool) -> bool {
     has_udf_call(column) || guards_built_ins && typing::fallible(column)
+}
+
+/// The column of a call such as `NOW()` that was moved into the input of merged views.
+fn value_name(number: usize) -> String {
+    format!("$value{number}")
 }
 
 impl<'a> MergedViews<'a> {
@@ -211,6 +227,47 @@ impl<'a> MergedViews<'a> {
             columns: renamed(&self.columns)?,
             ..self
         })
+    }
+
+    /// As [`Self::with_narrow_input`], where a filter calls a non-deterministic user-defined function. The columns must get the
+    /// result that the filter has tested, and only a projection directly above a filter shares its calls. So the input computes
+    /// values such as `NOW()`, whose node would otherwise come between the two.
+    fn with_values_in_input(mut self, pos: Pos) -> Option<Self> {
+        let (mut below, mut kept) = (Vec::new(), Vec::new());
+        for condition in self.filters.drain(..).flat_map(split_conjunction_owned) {
+            let is_repeatable = !is_non_deterministic(&condition) && !has_non_deterministic_udf(&condition);
+            // A movable condition may be the key of a join, which has to reach it.
+            match is_repeatable && (kept.is_empty() || is_movable(&condition)) {
+                true => below.push(condition),
+                false => kept.push(condition),
+            }
+        }
+        let kept_filters = kept.len();
+        self.filters = [below, kept].concat();
+        let mut views = self.with_narrow_input(kept_filters, pos)?;
+        let mut calls = Vec::new();
+        for expr in views.filters.iter_mut().chain(&mut views.columns) {
+            let replaced = std::mem::take(expr).transform_down(|part| {
+                if NonDeterministic::of(&part).is_none() {
+                    return Ok(Transformed::no(part));
+                }
+                let number = calls.iter().position(|call| *call == part).unwrap_or(calls.len());
+                if number == calls.len() {
+                    calls.push(part);
+                }
+                Ok(Transformed::yes(Expr::Column(Column::new_unqualified(
+                    value_name(number),
+                ))))
+            });
+            *expr = replaced.ok()?.data;
+        }
+        let values = calls
+            .into_iter()
+            .enumerate()
+            .map(|(number, call)| call.alias(value_name(number)));
+        let columns = plan::columns(&views.input).into_iter().chain(values).collect();
+        views.input = Cow::Owned(plan::projection(columns, views.input.into_owned()).ok()?);
+        Some(views)
     }
 
     fn plan(self, original: &LogicalPlan) -> DataFusionResult<LogicalPlan> {
