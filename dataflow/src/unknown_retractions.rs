@@ -40,14 +40,13 @@ impl JobGraph {
     }
 
     /// The loss that an unknown retraction is in an operator with this history. `None` if the script or an update explains it,
-    /// and in a job of an earlier release, whose history does not show its updates.
+    /// and in a plan without a level, which no cluster runs. The history does not show the updates of earlier releases.
     ///
     /// The occurrence is that of the changelogs upstream, so one acceptance covers all their rows in all operators.
     #[must_use]
     pub fn unknown_retraction_loss(&self, node: &OperatorNode, history: &StateHistory) -> Option<Loss> {
         let level: u32 = self.settings.get(PLAN_LEVEL.info.key)?.parse().ok()?;
-        let is_explained = level < LOSSES
-            || !self.takes_changes(node)
+        let is_explained = !self.takes_changes(node)
             || history.misses_rows
             || history.expired_ms.iter().any(Option::is_some)
             || self.expects_unknown_retractions(node)
@@ -65,11 +64,15 @@ impl JobGraph {
             }
         }
         let tables = Vec::from_iter(tables).join(" or");
+        let earlier_update = match level < LOSSES {
+            true => " An update or a restore with an earlier release may also have dropped that row's state.",
+            false => "",
+        };
         let message = format!(
             "a retraction matches no row in the state, although the job reads all changes{tables}. The input repeats or misses \
-             a change, or a before image is incomplete, so the result would be wrong. Declare the source's PRIMARY KEY (in \
-             PostgreSQL, also set REPLICA IDENTITY FULL), and update the job with --reset-state. After an acceptance, the job \
-             ignores and counts all such retractions"
+             a change, or a before image is incomplete, so the result would be wrong.{earlier_update} Declare the source's \
+             PRIMARY KEY (in PostgreSQL, also set REPLICA IDENTITY FULL), and update the job with --reset-state. After an \
+             acceptance, the job ignores and counts all such retractions"
         );
         Some(Loss::new(KIND, &tables, message))
     }

@@ -225,21 +225,33 @@ fn every_operator_blocks_behind_a_lookup_that_is_repeated() {
 }
 
 #[test]
+fn a_job_of_an_earlier_release_needs_one_acceptance_for_retractions_that_no_rule_explains() {
+    for rules in [PlanRules::of_new_job(LEVEL_MIN), PlanRules::NONE] {
+        let mut job = TestHarness::new(&script("INSERT INTO o SELECT k, COUNT(*) FROM r GROUP BY k"), 0);
+        set_rules(&mut job, rules, LEVEL_MIN);
+        restart(&mut job);
+        job.tables.feed("r", "-D 1 1 1");
+        let error = job.rest().unwrap_err();
+        assert!(error.to_string().contains("with an earlier release"), "{error}");
+        job.accept(&error).unwrap();
+        restart(&mut job);
+        assert_eq!(output(&mut job, "r: -D 2 2 2"), "");
+        assert_eq!(unknown_retractions(&job), 2);
+    }
+}
+
+#[test]
 fn other_unknown_retractions_are_counted() {
-    let keyless = "INSERT INTO o SELECT k, COUNT(*) FROM r GROUP BY k";
     let expiring = format!("SET 'table.exec.state.ttl' = '1 h'; {COUNTS}");
     let from_middle = "CREATE TABLE late (id INT, k INT, PRIMARY KEY (id) NOT ENFORCED)
         ROWS('', 'fed' = 'retract', 'changelog' = 'retract', 'scan.startup.mode' = 'latest-offset');
         INSERT INTO o SELECT k, COUNT(*) FROM late GROUP BY k";
-    for (rules, query, rows) in [
-        (PlanRules::of_new_job(LEVEL_MIN), keyless, "r: -D 1 1 1"),
-        // No missing rule would change this plan.
-        (PlanRules::NONE, keyless, "r: -D 1 1 1"),
-        (PlanRules::NONE, &expiring, "keyed: -D 1 7"),
-        (PlanRules::NONE, from_middle, "late: -D 1 7"),
+    for (query, rows) in [
+        (expiring.as_str(), "keyed: -D 1 7"),
+        (from_middle, "late: -D 1 7"),
     ] {
         let mut job = TestHarness::new(&script(query), 0);
-        set_rules(&mut job, rules, LEVEL_MIN);
+        set_rules(&mut job, PlanRules::NONE, LEVEL_MIN);
         restart(&mut job);
         assert_eq!(output(&mut job, rows), "", "{query}");
         assert_eq!(unknown_retractions(&job), 1, "{query}");
