@@ -22,6 +22,12 @@ pub const LOSSES: u32 = 6;
 /// From this level on a Kafka position records a sweep of its table. Below it, what a sweep would repair is a loss.
 pub const KAFKA_SWEEPS: u32 = 6;
 
+/// From this level on a checkpoint of a changelog in files has what they have shown of Debezium's snapshots.
+pub const FILE_SNAPSHOTS: u32 = 6;
+
+/// From this level on a function's call sends its failed rows to a `Recall` that may not know all rows, which stores them.
+pub const CALL_OUTCOMES: u32 = 6;
+
 /// From this level on the position of a monitored file has its first row below a header that no option announces.
 pub const FIRST_ROWS: u32 = 6;
 

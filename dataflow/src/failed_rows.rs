@@ -34,6 +34,9 @@ pub enum FailedRowReplacement {
     /// A retraction goes on without the function's result. A `Recall` follows, which knows whether its row was emitted
     /// ([`crate::retractions::RetractionRule::RecallKnownRows`]).
     Retraction,
+    /// The row itself, and each row gets one more column that says whether it has failed. A `Recall` follows that may not know
+    /// all rows, and stores that outcome. Below [`holdfast_common::features::CALL_OUTCOMES`] this is [`Self::Nothing`].
+    Outcome,
 }
 
 impl FailedRowReplacement {
@@ -44,6 +47,7 @@ impl FailedRowReplacement {
             Self::Nothing => None,
             Self::Delete(_) => Some(RowKind::Delete),
             Self::Retraction => (!failed.is_accumulate()).then_some(failed),
+            Self::Outcome => Some(failed),
         }
     }
 }

@@ -132,23 +132,16 @@ fn copied_column(expression: &ExprRef) -> Option<usize> {
 
 /// What a source says about its whole table, in order with its rows.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-#[repr(u8)]
 pub enum SnapshotMarker {
     /// Every row of the table comes again before the next [`Self::End`].
-    Begin = 0,
+    Begin,
     /// The rows that have not come since the last [`Self::Begin`] are gone.
-    End = 1,
+    End,
+    /// As [`Self::End`], but the snapshot may have had a filter. A row that has not come is therefore a loss, and is deleted
+    /// only after its acceptance. The number is the occurrence of that loss.
+    DoubtfulEnd(u64),
     /// All rows are gone.
-    Truncate = 2,
-}
-
-impl SnapshotMarker {
-    /// The marker that has this number between workers.
-    #[must_use]
-    pub fn from_number(number: u8) -> Option<Self> {
-        let all = [Self::Begin, Self::End, Self::Truncate];
-        all.into_iter().find(|marker| *marker as u8 == number)
-    }
+    Truncate,
 }
 
 /// Whether a source can read its table's rows again.

@@ -108,17 +108,14 @@ fn rule_of(
         }
         _ => false,
     };
-    let is_recalled = matches!(spec, OperatorSpec::FunctionCall(call) if call.is_recalled);
+    let is_recall = |next: usize| matches!(dag.nodes[next].spec, OperatorSpec::Recall(_));
+    let is_recalled = matches!(spec, OperatorSpec::FunctionCall(_)) && dag.consumer_ids(id).any(is_recall);
+    let is_known = |next: usize| knows_all_rows(dag, next, is_complete);
     let replacement = match delete_key {
         Some(key) => FailedRowReplacement::Delete(key.to_vec()),
-        None if is_recalled
-            && dag
-                .consumer_ids(id)
-                .all(|next| knows_all_rows(dag, next, is_complete)) =>
-        {
-            FailedRowReplacement::Retraction
-        }
-        None => FailedRowReplacement::Nothing,
+        None if !is_recalled => FailedRowReplacement::Nothing,
+        None if dag.consumer_ids(id).all(is_known) => FailedRowReplacement::Retraction,
+        None => FailedRowReplacement::Outcome,
     };
     Some(FailedRowRule {
         table_name: table.name.clone(),

@@ -9,6 +9,7 @@ use crate::flow::channel::{Credit, CreditReturn, Grant};
 use crate::flow::event::{Barrier, Signal, batch_bytes};
 use crate::flow::inbox::{Inbox, QueuedEvent};
 use crate::flow::rounds::Rounds;
+use crate::operators::call_outcomes::{self, EdgeOutcomes};
 use crate::operators::{Collector, Combiner, END_WATERMARK, OperatorError, Recipients};
 use arrow::datatypes::SchemaRef;
 use arrow::record_batch::RecordBatch;
@@ -181,6 +182,7 @@ pub struct OutEdge {
     blocked: Vec<usize>,
     /// The schema in which changes travel, if it carries any.
     packed: Option<SchemaRef>,
+    outcomes: EdgeOutcomes,
 }
 
 impl OutEdge {
@@ -204,6 +206,7 @@ impl OutEdge {
             positions,
             blocked: Vec::new(),
             packed,
+            outcomes: EdgeOutcomes::Absent,
         }
     }
 
@@ -213,8 +216,19 @@ impl OutEdge {
         Self { combiner, ..self }
     }
 
+    /// The same edge after a function's call, whose rows may have their outcomes.
+    #[must_use]
+    pub fn with_outcomes(self, outcomes: EdgeOutcomes) -> Self {
+        Self { outcomes, ..self }
+    }
+
     fn push(&mut self, rows: &RowBatch) -> Result<(), OperatorError> {
         let batch = match (&self.packed, &rows.kinds) {
+            (Some(packed), _) if self.outcomes == EdgeOutcomes::Stripped => match call_outcomes::strip(rows)?
+            {
+                rows if rows.is_empty() => return Ok(()),
+                rows => rows.pack(packed)?,
+            },
             (Some(packed), _) => rows.pack(packed)?,
             (None, None) => rows.batch.clone(),
             (None, Some(_)) => {

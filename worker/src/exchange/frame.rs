@@ -31,6 +31,12 @@ const SHARED: u8 = 14;
 const PACKETS: u8 = 15;
 const CAUGHT_UP: u8 = 16;
 
+/// The first byte of a marker's payload.
+const SNAPSHOT_BEGIN: u8 = 0;
+const SNAPSHOT_END: u8 = 1;
+const TRUNCATE: u8 = 2;
+const DOUBTFUL_SNAPSHOT_END: u8 = 3;
+
 /// The first frame of a connection.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Handshake {
@@ -320,7 +326,15 @@ fn put_signal(payload: &mut BytesMut, signal: Signal) -> u8 {
             ROUNDS
         }
         Signal::Marker(marker) => {
-            payload.put_u8(marker as u8);
+            match marker {
+                SnapshotMarker::Begin => payload.put_u8(SNAPSHOT_BEGIN),
+                SnapshotMarker::End => payload.put_u8(SNAPSHOT_END),
+                SnapshotMarker::Truncate => payload.put_u8(TRUNCATE),
+                SnapshotMarker::DoubtfulEnd(occurrence) => {
+                    payload.put_u8(DOUBTFUL_SNAPSHOT_END);
+                    payload.put_u64_le(occurrence);
+                }
+            }
             MARKER
         }
         Signal::End => END,
@@ -340,11 +354,13 @@ fn take_signal(kind: u8, rest: &mut &[u8]) -> Result<Signal, FrameError> {
             oldest: take_u64(rest)?,
             newest: take_u64(rest)?,
         }),
-        MARKER => {
-            let [number] = take::<1>(rest)?;
-            let unknown = || FrameError::Damaged(format!("unknown snapshot marker {number}"));
-            Signal::Marker(SnapshotMarker::from_number(number).ok_or_else(unknown)?)
-        }
+        MARKER => Signal::Marker(match take::<1>(rest)? {
+            [SNAPSHOT_BEGIN] => SnapshotMarker::Begin,
+            [SNAPSHOT_END] => SnapshotMarker::End,
+            [TRUNCATE] => SnapshotMarker::Truncate,
+            [DOUBTFUL_SNAPSHOT_END] => SnapshotMarker::DoubtfulEnd(take_u64(rest)?),
+            [other] => return Err(FrameError::Damaged(format!("unknown snapshot marker {other}"))),
+        }),
         END => Signal::End,
         other => return Err(FrameError::Damaged(format!("unknown type {other}"))),
     })
@@ -436,6 +452,7 @@ mod tests {
             Signal::Idle,
             Signal::Barrier(barrier),
             Signal::Marker(SnapshotMarker::Truncate),
+            Signal::Marker(SnapshotMarker::DoubtfulEnd(7 << 40)),
             Signal::CaughtUp,
             Signal::End,
         ] {

@@ -212,7 +212,9 @@ impl FailedRows {
                 Err(error) => {
                     let deleted = match &self.rule.replacement {
                         FailedRowReplacement::Delete(key) => deletion(rows.batch.slice(part.start, 1), key)?,
-                        FailedRowReplacement::Nothing | FailedRowReplacement::Retraction => None,
+                        FailedRowReplacement::Nothing
+                        | FailedRowReplacement::Retraction
+                        | FailedRowReplacement::Outcome => None,
                     };
                     let replaced_by = deleted.is_some().then_some(RowKind::Delete);
                     self.reject(rows, part.start, origins, &error, replaced_by);

@@ -30,6 +30,8 @@ use crate::state::KeyedState;
 use arrow::array::{ArrayRef, BooleanArray};
 use arrow::datatypes::{Field, Schema, SchemaRef};
 use arrow::record_batch::RecordBatch;
+use holdfast_common::features::CALL_OUTCOMES;
+use holdfast_dataflow::failed_rows::FailedRowReplacement;
 use holdfast_dataflow::operator::{CallOutput, FunctionCallSpec};
 use holdfast_dataflow::retractions::RetractionRule;
 use holdfast_dataflow::rows::RowBatch;
@@ -228,6 +230,13 @@ impl OperatorFactory for FunctionCallSpec {
         if context.failed_rows.is_some() && matches!(self.output, CallOutput::Rows { .. }) {
             channel = Box::new(WholeRows::new(channel));
         }
+        let mut failed_rows = context.failed_rows;
+        if let Some(FailedRows { rule, .. }) = &mut failed_rows
+            && rule.replacement == FailedRowReplacement::Outcome
+            && context.subtask.feature_level < CALL_OUTCOMES
+        {
+            rule.replacement = FailedRowReplacement::Nothing;
+        }
         Ok(Box::new(FunctionCallOperator {
             spec,
             schema: context.output.clone(),
@@ -235,7 +244,7 @@ impl OperatorFactory for FunctionCallSpec {
             retracts_by_key: takes_null && matches!(context.retractions, RetractionRule::LookupByKey),
             waiting: VecDeque::new(),
             reply: None,
-            failed_rows: context.failed_rows,
+            failed_rows,
         }))
     }
 }

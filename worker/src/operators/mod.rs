@@ -4,6 +4,7 @@
 mod backfill;
 mod calc;
 mod calc_by_key;
+pub mod call_outcomes;
 mod chain;
 mod combiner;
 mod conversions;

@@ -7,7 +7,7 @@
 //!
 //! With the option `has-origins`, the origins of a table's rows are `#1`, `#2` and so on.
 //!
-//! A table of the connector `cdc` can read its snapshot again. Its rows `BEGIN`, `END` and `TRUNCATE` are markers.
+//! A table of the connector `cdc` can read its snapshot again. Its rows `BEGIN`, `END`, `TRUNCATE` and `DOUBTFUL-N` are markers.
 
 use crate::engine::{RestoreState, VertexRestore, remap};
 use arrow::array::{Array, ArrayRef, AsArray, StringArray, StructArray};
@@ -169,6 +169,8 @@ fn parse_marker(row: &str) -> Option<SnapshotMarker> {
     match row {
         "BEGIN" => Some(SnapshotMarker::Begin),
         "END" => Some(SnapshotMarker::End),
+        "DOUBTFUL-1" => Some(SnapshotMarker::DoubtfulEnd(1)),
+        "DOUBTFUL-2" => Some(SnapshotMarker::DoubtfulEnd(2)),
         "TRUNCATE" => Some(SnapshotMarker::Truncate),
         _ => None,
     }

@@ -70,6 +70,32 @@ fn only_the_differences_go_on() {
     }
 }
 
+#[test]
+fn a_snapshot_that_may_be_partial_deletes_rows_only_after_an_acceptance() {
+    let mut job = started(&script(NORMALIZE, "INSERT INTO log SELECT * FROM c"), 0);
+    output(&mut job, "c: 1 10 0, 2 20 0, 3 30 0");
+    let whole = "c: BEGIN, +U 1 10 0, +U 2 20 0, +U 3 30 0, DOUBTFUL-1";
+    assert_eq!(output(&mut job, whole), "");
+    for (snapshot, deleted) in [
+        ("BEGIN, +U 1 10 0, +U 3 30 0, DOUBTFUL-1", "-D 2 20 0"),
+        ("BEGIN, DOUBTFUL-2", "-D 1 10 0, -D 3 30 0"),
+    ] {
+        job.tables.take_written();
+        job.tables.feed("c", snapshot);
+        let error = job.rest().unwrap_err();
+        assert!(
+            error
+                .to_string()
+                .contains("lacks rows that the job has, such as k = "),
+            "{error}"
+        );
+        assert_eq!(job.tables.take_written(), [""; 0]);
+        job.accept(&error).unwrap();
+        restart(&mut job);
+        assert_eq!(output(&mut job, ""), deleted);
+    }
+}
+
 /// The source may begin a snapshot again before it has ended one, and the job may fail anywhere.
 #[test]
 fn results_equal_the_table_after_random_markers_and_failures() {

@@ -12,6 +12,7 @@ use crate::flow::channel::{Credit, channel_bytes};
 use crate::flow::inbox::Inbox;
 use crate::flow::waker::Waker;
 use crate::operators::Combiner;
+use crate::operators::call_outcomes::EdgeOutcomes;
 use holdfast_common::clock::millis;
 use holdfast_common::config::options::{AGG_PHASE_STRATEGY, BUFFER_TIMEOUT};
 use holdfast_common::{CheckpointId, VertexId};
@@ -21,6 +22,10 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 impl TaskBuilder<'_> {
+    fn outcomes(&self, edge: &Edge) -> EdgeOutcomes {
+        EdgeOutcomes::of(&self.deployment.graph, edge, self.deployment.feature_level)
+    }
+
     fn is_here(&self, vertex: VertexId, subtask: u32) -> bool {
         self.deployment.my_slots.contains(&self.slot_of(vertex, subtask))
     }
@@ -69,7 +74,7 @@ impl TaskBuilder<'_> {
                 } else {
                     self.remote_inbox(id, self.peer(edge.from, from), &cell)
                 };
-                channels.push(InputChannel::of(inbox, edge));
+                channels.push(InputChannel::of(inbox, &self.outcomes(edge).apply(edge)));
             }
         }
         let demand = self.watermark_demand.clone();
@@ -151,9 +156,13 @@ impl TaskBuilder<'_> {
                 .map(|to| self.outlet(edge, subtask, to, cell))
                 .map(|target| target.map(|target| OutputChannel::new(target, window_bytes)))
                 .collect::<Result<Vec<_>, _>>()?;
-            let packed = edge.changes.then(|| RowBatch::packed_schema(&edge.schema));
+            let outcomes = self.outcomes(edge);
+            let packed = edge
+                .changes
+                .then(|| RowBatch::packed_schema(&outcomes.apply(edge).schema));
             let combiner = Combiner::for_edge(&self.deployment.graph, edge, &strategy);
-            out.push(OutEdge::new(partitioner, outlets, packed).with_combiner(combiner));
+            let sender = OutEdge::new(partitioner, outlets, packed).with_combiner(combiner);
+            out.push(sender.with_outcomes(outcomes));
         }
         let linger = self.deployment.settings.get(&BUFFER_TIMEOUT)?;
         let linger_ms = millis(linger);

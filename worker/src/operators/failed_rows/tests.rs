@@ -7,6 +7,7 @@ use crate::testing::{TestBackend, TestHarness};
 const HEAP: TestBackend = TestBackend::Named("hashmap");
 const DEAD_LETTERS: &str = "'dead-letter.table' = 'rejected'";
 const FUNCTIONS: &str = "CREATE FUNCTION strict AS 'test.Strict'; CREATE FUNCTION series AS 'test.Series';";
+const TTL: &str = "SET 'table.exec.state.ttl' = '1 h';";
 const KEY: &str = "PRIMARY KEY (k) NOT ENFORCED";
 
 /// A table `t` with a dead-letter table. The origin of its first row is `#1`.
@@ -179,10 +180,14 @@ fn an_update_of_which_one_half_fails_leaves_the_good_rows() {
 #[test]
 fn state_stays_right_if_a_function_throws_for_only_one_of_a_row_and_its_retraction() {
     let changes = ["+I", "-D"].map(|kind| (0..30).map(move |k| format!("{kind} {k}, ")).collect::<String>());
-    for query in [
+    let queries = [
         "SELECT k, COUNT(*), SUM(flaky(k)) FROM t GROUP BY k UNION ALL SELECT -1, COUNT(*), SUM(flaky(k + 1)) FROM t",
         "SELECT k, flaky(k) FROM t",
-    ] {
+    ];
+    for query in queries
+        .iter()
+        .flat_map(|query| ["", TTL].map(|ttl| format!("{ttl}{query}")))
+    {
         let rest = format!("CREATE FUNCTION flaky AS 'test.Flaky'; {query}");
         let changes =
             TestHarness::with_restores(&script("k BIGINT", &changes.concat(), &rest), 0, &[HEAP]).unwrap();
@@ -192,6 +197,59 @@ fn state_stays_right_if_a_function_throws_for_only_one_of_a_row_and_its_retracti
         assert!(!letters.is_empty() && !rows.is_empty());
         assert_eq!(fold(&rows, None).unwrap(), [""; 0], "{query}");
     }
+}
+
+#[test]
+fn a_failed_retraction_is_a_loss_only_if_the_outcome_of_its_row_is_unknown() {
+    let script = format!(
+        "{FUNCTIONS} CREATE TABLE rejected (table_name STRING) ROWS('');
+         CREATE TABLE t (n BIGINT) ROWS('', 'fed' = 'retract', 'scan.startup.mode' = 'latest-offset', {DEAD_LETTERS});
+         SELECT strict(n) FROM t"
+    );
+    let written = |job: &mut TestHarness| {
+        job.checkpoint().unwrap();
+        let mut changes = job.tables.take_written();
+        changes.retain(|change| change != "+I t");
+        changes
+    };
+    let mut job = TestHarness::new(&script, 0);
+    job.start(2, HEAP).unwrap();
+    job.tables.feed("t", "+I -1");
+    job.rest().unwrap();
+    assert_eq!(written(&mut job), [""; 0]);
+    job.start(3, HEAP).unwrap();
+    job.tables.feed("t", "-D -1, -D 7");
+    job.rest().unwrap();
+    assert_eq!(written(&mut job), ["-D 7"]);
+    job.tables.feed("t", "-D -2, -D -3");
+    let error = job.rest().unwrap_err();
+    assert!(error.to_string().contains("stays in the result"), "{error}");
+    job.accept(&error).unwrap();
+    job.start(1, HEAP).unwrap();
+    job.rest().unwrap();
+    assert_eq!(written(&mut job), [""; 0]);
+}
+
+/// One `INSERT` deletes by key, and the other needs the results of the rows.
+#[test]
+fn two_inserts_that_share_a_function_lose_no_retraction() {
+    let changes = ["+I", "-D"].map(|kind| {
+        (0..30)
+            .map(move |k| format!("{kind} {k} {k}, "))
+            .collect::<String>()
+    });
+    let rest = format!(
+        "CREATE FUNCTION flaky AS 'test.Flaky'; SET 'table.exec.source.cdc-events-duplicate' = 'true';
+         CREATE TABLE keyed (k BIGINT, v BIGINT, {KEY}) ROWS(''); CREATE TABLE log (k BIGINT, v BIGINT) ROWS('');
+         CREATE VIEW called AS SELECT k, flaky(n) AS v FROM t;
+         EXECUTE STATEMENT SET BEGIN
+         INSERT INTO keyed SELECT * FROM called; INSERT INTO log SELECT k + 100, v FROM called; END"
+    );
+    let script = script(&format!("k BIGINT, n BIGINT, {KEY}"), &changes.concat(), &rest);
+    let mut rows = TestHarness::with_restores(&script, 0, &[HEAP]).unwrap();
+    rows.retain(|change| !change.starts_with("+I t "));
+    assert!(!rows.is_empty());
+    assert_eq!(fold(&rows, Some(1)).unwrap(), [""; 0]);
 }
 
 #[test]

@@ -1,12 +1,13 @@
 //! Joins the rows of one batch with the replies of a function, which arrive in parts.
 
 use crate::operators::unnest::columns_of;
-use crate::operators::{BatchOrigins, FailedRows, OperatorError, batch_of, fan_out};
+use crate::operators::{BatchOrigins, FailedRows, OperatorError, batch_of, call_outcomes, fan_out};
 use arrow::array::{Array, ArrayRef, AsArray, BooleanArray, ListArray, UInt32Array, new_null_array};
 use arrow::buffer::OffsetBuffer;
 use arrow::compute::{concat, take, take_arrays};
 use arrow::datatypes::{DataType, Int32Type, SchemaRef};
 use arrow::record_batch::RecordBatch;
+use holdfast_dataflow::failed_rows::FailedRowReplacement;
 use holdfast_dataflow::operator::{CallOutput, FunctionCallSpec};
 use holdfast_dataflow::rows::RowBatch;
 use holdfast_dataflow::udf::{CallReply, FunctionKind, UdfCall, UdfError, UdfErrorKind};
@@ -129,6 +130,11 @@ impl CalledBatch {
         let first = self.next_row - rows.len();
         let mut failed = self.failed.range(first..self.next_row).peekable();
         let origins = || Some(self.origins.clone()?.mapped(move |row| first + row));
+        if failed_rows.rule.replacement == FailedRowReplacement::Outcome {
+            let mut has_failed = vec![false; rows.len()];
+            failed.for_each(|row| has_failed[row - first] = true);
+            return call_outcomes::append(rows, has_failed.into());
+        }
         if failed.peek().is_none() {
             failed_rows.pass_origins(origins);
             return Ok(rows);

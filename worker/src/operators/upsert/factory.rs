@@ -6,7 +6,6 @@ use crate::operators::inspector::{CheckpointTable, StateInspector, StoredRows, i
 use crate::operators::registry::{BuildError, OperatorContext, OperatorFactory};
 use crate::state::StateError;
 use holdfast_dataflow::operator::{MaterializeSpec, NormalizeSpec, RecallSpec};
-use holdfast_dataflow::retractions::RetractionRule;
 
 impl OperatorFactory for NormalizeSpec {
     const STATE_INSPECTOR: Option<StateInspector> = Some(StateInspector {
@@ -45,8 +44,7 @@ impl OperatorFactory for RecallSpec {
     });
 
     fn create(&self, context: OperatorContext<'_>) -> Result<Box<dyn Operator>, BuildError> {
-        let drops_unknown = matches!(context.retractions, RetractionRule::RecallKnownRows);
-        let rule = Recall { drops_unknown };
+        let rule = Recall::new(&context);
         Ok(Box::new(ByKey::new(rule, &self.keys, self.ttl_ms, context)?))
     }
 }
@@ -56,7 +54,7 @@ fn version_rows(table: CheckpointTable<'_, '_>) -> Result<StoredRows, StateError
     let mut decoder = table.row_decoder(0)?;
     let convert = move |versions: &mut Versions, version: usize| versions.convert(&conversions[version]);
     let keys = table.read("versions", convert, |_, versions| {
-        versions.rows().try_for_each(|row| decoder.push(row))
+        versions.real_rows().try_for_each(|row| decoder.push(row))
     })?;
     Ok(StoredRows::new(keys, decoder.finish()?))
 }

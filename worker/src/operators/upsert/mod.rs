@@ -27,7 +27,9 @@ use arrow::datatypes::SchemaRef;
 use arrow::record_batch::RecordBatch;
 use arrow::util::display::array_value_to_string;
 use holdfast_dataflow::rows::{RowBatch, RowKind};
+use holdfast_dataflow::warnings::Warnings;
 use std::collections::BTreeMap;
+use std::sync::Arc;
 use sweep::MarkerPass;
 use versions::Versions;
 
@@ -69,6 +71,7 @@ pub(super) struct ByKey<R> {
     /// [`holdfast_dataflow::compatibility::LaterMapping::is_filtered`].
     is_rewind_filtered: bool,
     pass: Option<MarkerPass>,
+    warnings: Arc<Warnings>,
 }
 
 impl<R> ByKey<R> {
@@ -103,6 +106,7 @@ impl<R> ByKey<R> {
             backfill,
             is_rewind_filtered,
             pass: None,
+            warnings: context.warnings,
         })
     }
 
@@ -147,8 +151,11 @@ impl<R: UpsertRule> Operator for ByKey<R> {
     fn drain(&mut self, out: &mut dyn Collector) -> Result<(), OperatorError> {
         if let Some(mut pass) = self.pass.take() {
             pass.step(&mut self.state)?;
-            self.pass = (!pass.is_done()).then_some(pass);
             let deletions = self.take_collected()?;
+            if !deletions.is_empty() {
+                pass.confirm(&deletions, &self.state.key, &self.warnings)?;
+            }
+            self.pass = (!pass.is_done()).then_some(pass);
             if deletions.is_empty() {
                 return Ok(());
             }
@@ -172,14 +179,14 @@ impl<R: UpsertRule> Operator for ByKey<R> {
                 Rewind if is_filtered => RowKind::UpdateBefore,
                 _ => RowKind::Delete,
             };
-            match (key.pass, key.stored.newest(), key.current.newest()) {
+            match (key.pass, key.stored.newest_real(), key.current.newest_real()) {
                 (Sweep | Rewind, Some(old), Some(new)) if old != new && !R::EMITS_UPSERTS => {
                     emit(old, RowKind::UpdateBefore)?;
                     emit(new, RowKind::UpdateAfter)
                 }
                 (Sweep | Rewind, _, Some(_)) | (Correct | Clear, ..) => Ok(()),
                 (_, Some(newest), _) if R::EMITS_UPSERTS => emit(newest, kind),
-                _ => key.stored.rows().try_for_each(|row| emit(row, kind)),
+                _ => key.stored.real_rows().try_for_each(|row| emit(row, kind)),
             }
         })?;
         out.emit(self.take_collected()?)

@@ -8,6 +8,9 @@ use crate::state::values::changes::{ChangeWriter, Incremental};
 use crate::state::values::logged::StoredItem;
 use crate::state::values::sequenced::{Sequenced, SequencedItem};
 
+/// What a Recall stores for a row on which its function has failed, and which it has not emitted. A real row begins with 0 or 1.
+pub const FAILED_ROW: &[u8] = &[0xff];
+
 /// The rows of one key.
 #[derive(Clone, Default)]
 pub struct Versions {
@@ -58,6 +61,19 @@ impl Versions {
         earlier.map(EarlierVersion::bytes).chain(self.newest())
     }
 
+    /// [`Self::rows`] without each [`FAILED_ROW`].
+    pub fn real_rows(&self) -> impl Iterator<Item = &[u8]> {
+        self.rows().filter(|row| *row != FAILED_ROW)
+    }
+
+    /// The last of [`Self::real_rows`].
+    pub fn newest_real(&self) -> Option<&[u8]> {
+        match self.newest() {
+            Some(FAILED_ROW) => self.real_rows().last(),
+            newest => newest,
+        }
+    }
+
     /// Whether no row was added or removed since [`Self::mark_stale`].
     pub fn is_stale(&self) -> bool {
         self.is_stale
@@ -91,7 +107,10 @@ impl Versions {
     pub fn convert(&mut self, conversion: &RowConversion) -> Result<(), StateError> {
         let stored = std::mem::take(self);
         for row in stored.rows() {
-            self.push(&conversion.convert(row)?);
+            match row {
+                FAILED_ROW => self.push(row),
+                _ => self.push(&conversion.convert(row)?),
+            }
         }
         self.is_stale = stored.is_stale;
         Ok(())
