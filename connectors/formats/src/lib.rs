@@ -29,7 +29,7 @@ mod tests;
 pub use builder::batch::check_schema;
 pub use builder::column::sql_name;
 pub use builder::warning::{DecodeLoss, DecodeWarning};
-pub use cdc::{SnapshotPart, SnapshotRow};
+pub use cdc::{ChangeRun, SnapshotPart, SnapshotRow};
 pub use conform::{MissingField, missing_fields};
 pub use error::{AvroInputError, ConversionError, DecodeError, FileError, MetadataError, SchemaError};
 pub use file::FileCodec;

@@ -213,6 +213,11 @@ impl MessageDecoder {
         Ok(self.rows() - rows_before)
     }
 
+    /// The next messages are those of the partition with this number.
+    pub fn set_partition(&mut self, number: usize) {
+        self.decoder.builder().input_part = crate::cdc::complete_rows::InputPart::Partition(number);
+    }
+
     /// The number of buffered rows.
     #[inline]
     #[must_use]

@@ -43,6 +43,9 @@ pub(crate) const SOURCE: OptionTable = option_table! { "kafka-source":
         "With `read_uncommitted`, the source also reads open and aborted [transactions](#transactions).";
     Used ["scan.topic-partition-discovery.interval"] = "`1 s`",
         "How often to [look for new partitions and topics](#partition-discovery)";
+    Used ["scan.snapshot.missing-rows"] = "`block`",
+        "For `kafka` only. What happens to the rows that a [repeated snapshot](../formats/cdc.md#repeated-snapshots) of Debezium \
+        does not have: `block`, `delete` or `keep`";
     Used ["scan.watermark.idle-timeout"] = "`table.exec.source.idle-timeout`",
         "A partition without records for this long no longer holds the watermark back.";
     Used ["scan.watermark.emit.strategy"] = "`on-periodic`", "With `on-event`, the source emits watermarks every 5 ms.";

@@ -7,7 +7,7 @@ use super::fetcher::{CheckpointedPositions, FetcherEvent, FetcherHandle, Partiti
 use super::lag::ConsumerLag;
 use super::position::{EmittedRecords, PartitionPosition, RecordMark, TopicPartition, placeholder_split};
 use super::rows::{PushOutcome, RowAssembler};
-use super::snapshots::{RecordPlace, SnapshotStep};
+use super::snapshots::{MissingRows, RecordPlace, SnapshotStep};
 use super::source::SourceConfig;
 use super::start;
 use super::table::Topics;
@@ -126,6 +126,7 @@ impl KafkaReader {
     ) -> Result<Self, ConnectorError> {
         let is_restored = !restored.is_empty();
         let mut splits = PartitionPosition::of_splits(restored)?;
+        let digest = is_restored.then(|| PartitionPosition::digest(&splits));
         splits.retain(|(topic_partition, _)| topic_partition.owner(context.parallelism) == context.subtask);
         let mut mid_input = None;
         if !is_restored {
@@ -139,7 +140,7 @@ impl KafkaReader {
             splits = beginning.positions;
             mid_input = beginning.mid_input;
         }
-        let fetcher = FetcherHandle::spawn(reading, &context, splits.clone(), is_restored);
+        let fetcher = FetcherHandle::spawn(reading, &context, splits.clone(), digest);
         let lag = Arc::new(ConsumerLag::default());
         let lag_cluster = KafkaCluster::new(reading.settings.clone(), STARTUP_RETRY_TIMEOUT);
         let refreshed = Arc::clone(&lag);
@@ -254,26 +255,36 @@ impl KafkaReader {
         self.is_sweeping = true;
         let positions =
             (self.splits.iter()).map(|split| (TopicPartition::clone(&split.topic_partition), split.position));
-        self.fetcher = FetcherHandle::spawn(&self.reading, &self.context, positions.collect(), false);
+        self.fetcher = FetcherHandle::spawn(&self.reading, &self.context, positions.collect(), None);
     }
 
-    /// Ends a sweep whose rows have all been emitted. Returns whether there was one.
-    fn end_sweep(&mut self) -> bool {
-        let is_complete = self.is_sweeping
-            && match self.reading.changelog {
-                Changelog::Upsert => self.has_caught_up(false),
-                _ => self
-                    .splits
-                    .iter()
-                    .any(|split| split.emitted.snapshots.has_ended_sweep()),
-            };
-        if is_complete {
-            self.is_sweeping = false;
-            for split in &mut self.splits {
-                split.emitted.snapshots.is_sweeping = false;
-            }
+    /// Ends a sweep whose rows have all been emitted. Returns the marker that deletes the other rows, unless they stay.
+    fn end_sweep(&mut self) -> Option<SnapshotMarker> {
+        if !self.is_sweeping {
+            return None;
         }
-        is_complete
+        let marker = if self.reading.changelog == Changelog::Upsert {
+            if !self.has_caught_up(false) {
+                return None;
+            }
+            Some(SnapshotMarker::End)
+        } else {
+            let mut splits = self.splits.iter();
+            let split = splits.find(|split| split.emitted.snapshots.has_ended_sweep())?;
+            let last_offset = split.emitted.last.map_or(split.position.next, |last| last.offset);
+            let occurrence =
+                u64::from(self.reading.fingerprint).rotate_left(32) ^ last_offset.cast_unsigned();
+            match self.reading.missing_rows {
+                MissingRows::Block => Some(SnapshotMarker::DoubtfulEnd(occurrence)),
+                MissingRows::Delete => Some(SnapshotMarker::End),
+                MissingRows::Keep => None,
+            }
+        };
+        self.is_sweeping = false;
+        for split in &mut self.splits {
+            split.emitted.snapshots.is_sweeping = false;
+        }
+        marker
     }
 
     fn accept(&mut self, fetch_result: PartitionFetch) {
@@ -341,6 +352,7 @@ impl KafkaReader {
             cut,
             ..
         } = &mut self.splits[split];
+        self.rows.set_partition(split);
         let end = fetch_result.to;
         let has_envelopes = self.reading.changelog == Changelog::Retract;
         let is_only_partition = fetch_result.is_only_partition;
@@ -555,8 +567,8 @@ impl SourceReader for KafkaReader {
             return Ok(SourcePoll::Pending(FALLBACK_POLL_INTERVAL));
         }
         loop {
-            if self.end_sweep() {
-                return Ok(SourcePoll::Marker(SnapshotMarker::End));
+            if let Some(marker) = self.end_sweep() {
+                return Ok(SourcePoll::Marker(marker));
             }
             if let Some(split) = self.finished.pop() {
                 return Ok(SourcePoll::SplitFinished(split));

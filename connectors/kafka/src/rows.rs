@@ -107,6 +107,11 @@ impl RowAssembler {
         self.key.is_none() && self.layout.metadata.is_empty()
     }
 
+    /// The next records are those of the split with this index.
+    pub(super) fn set_partition(&mut self, split: usize) {
+        self.value.set_partition(split);
+    }
+
     /// Takes a record. One that fails adds no row.
     pub(super) fn push(
         &mut self,

@@ -11,6 +11,17 @@ use holdfast_kafka_client::KafkaRecord;
 
 pub(super) const DAY_MS: u64 = 24 * 3600 * 1000;
 
+/// `scan.snapshot.missing-rows`. Debezium marks a snapshot with a filter as it marks one of the whole table.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum MissingRows {
+    /// A row that the snapshot does not have is a loss.
+    Block,
+    /// Snapshots have the whole table.
+    Delete,
+    /// They may be partial, and the topic has all deletes.
+    Keep,
+}
+
 /// What a partition's last record was. Positions store the numbers.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 #[repr(u8)]
@@ -35,7 +46,7 @@ impl SnapshotPhase {
 /// What a record shows about the snapshots of its partition.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum SnapshotEvent {
-    /// A snapshot of the whole table begins after earlier rows.
+    /// A marked snapshot begins after earlier rows.
     Repeated { is_first_row: bool },
     /// A row of a snapshot that may be partial follows a change.
     Overlaps,
@@ -144,15 +155,19 @@ impl SnapshotHistory {
         place: &RecordPlace<'_>,
     ) -> Result<SnapshotStep, ConnectorError> {
         let reading = place.reading;
+        if reading.missing_rows == MissingRows::Keep && !reading.trusts_retractions {
+            self.is_sweeping = false;
+            return Ok(SnapshotStep::Emit);
+        }
         let named_tables = reading
             .truncate_events
             .as_ref()
             .map_or(0, |events| events.tables().len());
         self.has_several_tables |= named_tables > 1;
-        let is_whole = event == SnapshotEvent::Repeated { is_first_row: true };
+        let is_at_beginning = event == SnapshotEvent::Repeated { is_first_row: true };
         // Only an earlier snapshot shows that state has no rows of another table, which a sweep would delete.
         let is_only_table = named_tables == 1 && self.table.is_some() && !self.has_several_tables;
-        if is_whole && may_sweep && is_only_table {
+        if is_at_beginning && may_sweep && is_only_table {
             return Ok(SnapshotStep::BeginSweep);
         }
         if event == SnapshotEvent::Overlaps && !reading.trusts_retractions {

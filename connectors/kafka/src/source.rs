@@ -5,6 +5,7 @@ use super::position::TopicPartition;
 use super::properties;
 use super::reader::KafkaReader;
 use super::rows::RowAssembler;
+use super::snapshots::MissingRows;
 use super::table::{self, RecordLayout, Topics};
 use holdfast_base::snapshot_rows::SnapshotRisk;
 use holdfast_common::features::KAFKA_SWEEPS;
@@ -79,6 +80,7 @@ pub(super) struct SourceConfig {
     pub(super) needs_every_change: bool,
     /// State has all rows of the table by their keys, and no record is set aside as a dead letter.
     is_sweepable: bool,
+    pub(super) missing_rows: MissingRows,
     /// Has the database tables that the messages have named.
     pub(super) truncate_events: Option<Arc<TruncateEvents>>,
     /// Tells this table's start from that of a job's other tables.
@@ -182,6 +184,11 @@ impl KafkaSource {
             "properties.isolation.level",
             &["read_committed", "read_uncommitted"],
         )?;
+        let missing_rows = match options.choice("scan.snapshot.missing-rows", &["block", "delete", "keep"])? {
+            "block" => MissingRows::Block,
+            "delete" => MissingRows::Delete,
+            _ => MissingRows::Keep,
+        };
         let layout = RecordLayout::new(table, &options, &topics, false)?;
         let reading = SourceConfig {
             fingerprint: crc32c::crc32c(start_signature(&table.name, &begin, reset).as_bytes()),
@@ -208,6 +215,7 @@ impl KafkaSource {
             needs_every_change: layout.changelog == Changelog::Retract
                 && table.partial_images != PartialImages::Harmless,
             is_sweepable: table.resnapshot == ResnapshotEffect::Differences && table.dead_letter.is_none(),
+            missing_rows,
             truncate_events: table.truncate_events.clone(),
             table: table.name.clone(),
             has_fetch_wait: ["properties.fetch.max.wait.ms", "properties.fetch.min.bytes"]

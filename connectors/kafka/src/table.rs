@@ -17,6 +17,7 @@ use std::sync::Arc;
 const APPEND_KEYS: &[&str] = &[
     "format",
     "key.fields",
+    "scan.snapshot.missing-rows",
     "scan.startup.mode",
     "scan.startup.specific-offsets",
     "scan.startup.timestamp-millis",

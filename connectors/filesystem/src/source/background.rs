@@ -21,6 +21,8 @@ use std::time::Duration;
 
 /// Results that wait for the slot. The reader learns of watermarks and pauses so many polls late.
 const POLLS_AHEAD: usize = 4;
+/// The entry of [`DetachableReader::table_state`]: above those of the splits, and below those that the table adds.
+const TABLE_STATE_ENTRY: usize = usize::MAX / 4;
 
 /// A reader whose snapshot consists of entries that can be taken one by one. A whole snapshot after each poll, or for each
 /// checkpoint, would cost as much as the table has files.
@@ -39,6 +41,11 @@ pub(super) trait DetachableReader: SourceReader {
     /// The splits among which event time chooses.
     fn candidates(&self) -> Vec<usize>;
 
+    /// What a snapshot has beside the splits, after their entries.
+    fn table_state(&self) -> Option<SplitState> {
+        None
+    }
+
     /// How the entries have changed since the last call.
     fn take_changes(&mut self) -> SnapshotChanges {
         let changed = self.take_changed();
@@ -49,10 +56,13 @@ pub(super) trait DetachableReader: SourceReader {
             split: Some(self.split_of(number)),
             states: self.states(number),
         });
-        SnapshotChanges {
-            has_all,
-            entries: entries.collect(),
-        }
+        let mut entries: Vec<SnapshotEntry> = entries.collect();
+        entries.extend(self.table_state().map(|state| SnapshotEntry {
+            number: TABLE_STATE_ENTRY,
+            split: None,
+            states: vec![state],
+        }));
+        SnapshotChanges { has_all, entries }
     }
 }
 

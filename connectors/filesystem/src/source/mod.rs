@@ -25,6 +25,7 @@ mod parking;
 mod position;
 mod pruning;
 mod refusal;
+mod repeated_snapshots;
 mod replay;
 mod scan_schedule;
 mod segment_boundary;

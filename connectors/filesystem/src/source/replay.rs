@@ -42,7 +42,8 @@ pub(super) fn check(table: &FileTable, format: &FileCodec, replay: &Replay) -> R
 }
 
 fn splits(all: &[SplitState]) -> impl Iterator<Item = &SplitState> {
-    all.iter().filter(|split| split.split_id != LISTED)
+    all.iter()
+        .filter(|split| ![LISTED, super::repeated_snapshots::SPLIT_ID].contains(&split.split_id.as_str()))
 }
 
 /// The offset and the segment up to which a split is read, and whether that is its end.

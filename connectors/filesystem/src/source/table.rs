@@ -9,6 +9,7 @@ use super::objects::ObjectFiles;
 use super::position::{FilePosition, LISTED};
 use super::pruning::{FolderSelection, PartitionPruner, splits_of_new_partitions};
 use super::refusal::{NO_WILDCARDS, RefusedReader, has_wildcard, too_many_files, unexpanded_wildcard};
+use super::repeated_snapshots::SeenSnapshots;
 use super::segments::{SEGMENT_BYTES, file_of, owner};
 use super::text_reader::TextFileReader;
 use crate::io_error;
@@ -143,6 +144,7 @@ impl FileSource {
         mut restored: Vec<SplitState>,
     ) -> Result<Box<dyn SourceReader>, ConnectorError> {
         let is_first_start = restored.is_empty();
+        let seen = SeenSnapshots::restore(&mut restored)?;
         table.pruned = table.take_pruned(&mut restored);
         table
             .pruned
@@ -154,7 +156,9 @@ impl FileSource {
         let start = |context: SourceContext| -> Result<Box<dyn DetachableReader>, ConnectorError> {
             let table = table.clone();
             Ok(match self.format.clone() {
-                FileCodec::Text(format) => Box::new(TextFileReader::new(table, format, context, restored)?),
+                FileCodec::Text(format) => {
+                    Box::new(TextFileReader::new(table, format, context, restored, seen)?)
+                }
                 FileCodec::Binary(format) => Box::new(BinaryReader::new(table, format, context, restored)?),
             })
         };

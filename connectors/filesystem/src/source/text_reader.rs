@@ -19,11 +19,13 @@ use super::losses::{FileLosses, block_at_continued_line};
 use super::objects::Prefetch;
 use super::parking::{OpenSplit, ParkingStep, SplitParking};
 use super::position::{FileIdentity, FilePosition};
+use super::repeated_snapshots::SeenSnapshots;
 use super::scan_schedule::ScanSchedule;
 use super::split::FileSplit;
 use super::stream::TextStream;
 use super::table::{FileListing, FileTable};
-use holdfast_base::snapshot_rows::{SnapshotWarning, repeated_snapshot_loss};
+use holdfast_base::snapshot_rows::SnapshotWarning;
+use holdfast_common::features::FILE_SNAPSHOTS;
 use holdfast_common::limits::{SOURCE_FILES_OPEN_MAX, SOURCE_POLL_BYTES_MAX};
 use holdfast_dataflow::connector::{
     ConnectorError, ConnectorErrorKind, SnapshotChanges, SourceBatch, SourceContext, SourcePoll,
@@ -55,6 +57,7 @@ pub(super) struct TextFileReader {
     pub(super) open: BTreeMap<usize, TextStream>,
     pub(super) decoder: Box<dyn TextDecoder>,
     snapshot_warning: SnapshotWarning,
+    seen_snapshots: SeenSnapshots,
     /// Numbers of finished splits that were not reported yet.
     pub(super) finished: VecDeque<usize>,
     /// The table is one file. Once it was read, it may go.
@@ -106,11 +109,13 @@ impl TextFileReader {
         format: Arc<dyn TextCodec>,
         context: SourceContext,
         restored: Vec<SplitState>,
+        seen_snapshots: SeenSnapshots,
     ) -> Result<Self, ConnectorError> {
         let decoder = format.decoder(&table.origins.content, &table.origins.unread);
         let mut reader = Self {
             is_one_file: table.is_one_file(&restored)?,
             snapshot_warning: table.snapshot_risk.warning(&context, !restored.is_empty()),
+            seen_snapshots,
             losses: FileLosses::new(&table, &context, &restored)?,
             restored_unread: Vec::new(),
             format,
@@ -346,6 +351,7 @@ impl TextFileReader {
             return Ok(ReadProgress::More);
         };
         let split = &mut self.splits[index];
+        self.decoder.set_file(split.number);
         if let Some(layout) = &split.layout {
             self.decoder.set_layout(layout);
         }
@@ -468,16 +474,16 @@ impl TextFileReader {
     }
 
     fn rows(&mut self, index: usize) -> Result<Option<SourcePoll>, ConnectorError> {
+        for run in self.decoder.take_change_runs() {
+            if let Some(repetition) = self.seen_snapshots.take(&run) {
+                let loss = repetition.loss(&self.table.sql_name, &self.splits[index].location(run.line));
+                self.context.warnings.block_unless_accepted(&loss)?;
+            }
+        }
         let kinds = self.decoder.take_kinds();
         let lines = self.decoder.take_lines();
         let (rows, skipped) = self.decoder.flush()?;
         self.context.bad_records.fetch_add(skipped, Ordering::Relaxed);
-        if let Some(line) = self.decoder.take_repeated_snapshot() {
-            let origin = self.splits[index].location(line);
-            self.context
-                .warnings
-                .block_unless_accepted(&repeated_snapshot_loss(&origin, &origin))?;
-        }
         for loss in self.decoder.take_losses() {
             let origin = self.splits[index].location(loss.line);
             loss.block_unless_accepted(&self.table.sql_name, &origin, &self.context)?;
@@ -736,9 +742,9 @@ impl SourceReader for TextFileReader {
     }
 
     fn snapshot(&mut self) -> Result<Vec<SplitState>, ConnectorError> {
-        let states = (0..self.splits.len())
-            .flat_map(|index| self.states(index))
-            .collect();
+        let table_state = self.table_state();
+        let states = (0..self.splits.len()).flat_map(|index| self.states(index));
+        let states = states.chain(table_state).collect();
         Ok(self.table.snapshot_of(states))
     }
 
@@ -772,6 +778,11 @@ impl DetachableReader for TextFileReader {
             }
         }
         split.states().collect()
+    }
+
+    fn table_state(&self) -> Option<SplitState> {
+        let is_stored = self.format.is_changelog() && self.context.feature_level >= FILE_SNAPSHOTS;
+        (is_stored && !self.splits.is_empty()).then(|| self.seen_snapshots.to_split())?
     }
 
     fn split_of(&self, index: usize) -> usize {

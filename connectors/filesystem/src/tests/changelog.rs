@@ -193,3 +193,76 @@ fn a_repeated_snapshot_and_a_delete_with_only_its_key_are_losses() {
         );
     }
 }
+
+/// Writes files, which `|` separates. A word is `change` or a row's `source.snapshot`, and `@N` gives it a time and a position.
+fn snapshot_files(dir: &TempDir, files: &str) -> usize {
+    let mut rows = 0;
+    for (number, words) in files.split('|').enumerate() {
+        for word in words.split_whitespace() {
+            let (mark, at) = word.split_once('@').unwrap_or((word, "null"));
+            let op = if mark == "change" { "c" } else { "r" };
+            let source = format!(r#"{{"snapshot":"{mark}","ts_ms":{at},"lsn":{at}}}"#);
+            let message = format!(r#"{{"op":"{op}","after":{{"id":{rows}}},"source":{source}}}"#);
+            append(&dir.path().join(format!("part-{number}")), &(message + "\n"));
+            rows += 1;
+        }
+    }
+    rows
+}
+
+#[test]
+fn a_repeated_snapshot_needs_one_acceptance_in_any_order_of_its_rows_and_after_any_restart() {
+    // The files, and the rows at which the job blocks.
+    for (files, wanted) in [
+        ("true change | last change | first true", &[][..]),
+        ("true@1 change@2 | first@1 last@1", &[]),
+        ("change@2 | first@1 last@1", &[]),
+        ("first@1 true@2 true@3 last@4", &[]),
+        ("change@1 | first@2 last@2", &[1]),
+        ("change | true last", &[1]),
+        ("first last | first last", &[2]),
+        ("first true | first true last", &[2]),
+        ("true last change | true last", &[4]),
+        ("true@1 change@2 | true@3 true@3", &[2]),
+        (
+            "true@1 change@2 | first@3 change@4 | first@1 last@1 | last@3",
+            &[2],
+        ),
+    ] {
+        let dir = TempDir::new().unwrap();
+        let rows = snapshot_files(&dir, files);
+        let (mut fixture, source) = (SourceHarness::new(), source(dir.path(), &[DEBEZIUM]));
+        let (mut checkpoint, mut blocked, mut row) = (Vec::new(), Vec::new(), 0);
+        while row < rows {
+            let mut reader = fixture.open(&source, (0, 1), &checkpoint).unwrap();
+            let mut polls = std::iter::repeat_with(|| reader.poll(1));
+            match polls
+                .find(|poll| !matches!(poll, Ok(SourcePoll::Pending(_) | SourcePoll::SplitFinished(_))))
+            {
+                Some(Err(error)) if !blocked.contains(&row) => {
+                    fixture.accept(&error);
+                    blocked.push(row);
+                }
+                Some(Ok(SourcePoll::Changes(..))) => {
+                    checkpoint = reader.snapshot().unwrap();
+                    row += 1;
+                }
+                other => panic!("{files}: {other:?}"),
+            }
+        }
+        assert_eq!(blocked, wanted, "{files}");
+    }
+}
+
+#[test]
+fn a_snapshot_that_begins_after_the_checkpoint_of_an_earlier_release_is_a_loss() {
+    let dir = TempDir::new().unwrap();
+    snapshot_files(&dir, "change | first last");
+    let (fixture, source) = (SourceHarness::new(), source(dir.path(), &[DEBEZIUM]));
+    let mut reader = fixture.open(&source, (0, 1), &[]).unwrap();
+    changes(&mut *reader, 1);
+    let mut checkpoint = reader.snapshot().unwrap();
+    checkpoint.retain(|split| split.split_id.starts_with("part-"));
+    let error = fixture.error_of(&source, &checkpoint);
+    assert!(error.message.contains("begins a snapshot"), "{error}");
+}

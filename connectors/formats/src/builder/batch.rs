@@ -3,9 +3,10 @@
 
 use super::column::ColumnBuilder;
 use super::nested::{self, IgnoredErrors};
+use crate::cdc::complete_rows::InputPart;
 use crate::cdc::connect;
 use crate::error::DecodeError;
-use crate::{DecodeLoss, DecodeWarning, RowLines};
+use crate::{ChangeRun, DecodeLoss, DecodeWarning, RowLines};
 use arrow::array::ArrayRef;
 use arrow::datatypes::{DataType, Schema, SchemaRef, TimeUnit};
 use arrow::error::ArrowError;
@@ -83,8 +84,9 @@ pub struct RowBatchBuilder {
     pub(crate) snapshot_rows: u64,
     /// The last row that its message declares as part of a snapshot.
     pub(crate) snapshot_row: Option<crate::cdc::SnapshotRow>,
-    /// The line of the first row of a snapshot that follows earlier rows of its table, since the reader of files last asked.
-    pub(crate) repeated_snapshot_line: Option<u64>,
+    /// Of the buffered rows of `debezium-json`.
+    pub(crate) change_runs: Vec<ChangeRun>,
+    pub(crate) input_part: InputPart,
     /// Whether the record of a file at which decoding has last stopped is a truncate event.
     pub(crate) is_at_truncate_event: bool,
     /// Line of the current record, for warnings.
@@ -118,7 +120,8 @@ impl RowBatchBuilder {
             kinds: Vec::new(),
             snapshot_rows: 0,
             snapshot_row: None,
-            repeated_snapshot_line: None,
+            change_runs: Vec::new(),
+            input_part: InputPart::File(0),
             is_at_truncate_event: false,
             line: 1,
             row_lines: RowLines::default(),
@@ -232,6 +235,7 @@ impl RowBatchBuilder {
     pub(crate) fn truncate(&mut self, rows: usize) {
         self.rows = rows;
         self.kinds.truncate(rows);
+        self.change_runs.retain(|run| run.row < rows);
         self.roll_back();
     }
 
@@ -297,6 +301,7 @@ impl RowBatchBuilder {
         if self.reports_placeholders {
             crate::cdc::images::report_placeholders(self);
         }
+        self.change_runs.clear();
         let rows = std::mem::take(&mut self.rows);
         let arrays: Result<Vec<ArrayRef>, _> = self.columns.iter_mut().map(|c| c.finish(rows)).collect();
         let options = RecordBatchOptions::new().with_row_count(Some(rows));

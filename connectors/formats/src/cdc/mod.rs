@@ -1,6 +1,7 @@
 //! Change data capture: `debezium-json`, `canal-json`, `maxwell-json` and `ogg-json`, and the rules that
 //! `debezium-avro-confluent` shares with them. Each JSON format is an [`Envelope`] around rows of the format `json`. Pure.
 
+pub(crate) mod complete_rows;
 pub(crate) mod connect;
 pub(crate) mod envelope;
 pub(crate) mod images;
@@ -67,6 +68,21 @@ impl SnapshotRow {
             table: table.into_iter().fold(0, hash) as u32,
         }
     }
+}
+
+/// Consecutive rows of Debezium that have the same mark, or none. The first and the last row of a snapshot stand alone.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct ChangeRun {
+    /// The index of its first row in the batch.
+    pub(crate) row: usize,
+    /// The line of that row, which the other fields describe too.
+    pub line: u64,
+    /// `None` unless the rows belong to a marked snapshot.
+    pub snapshot_row: Option<SnapshotRow>,
+    /// A hash of the position in the database's log, which all rows of one snapshot share. Checkpoints store it.
+    pub log_position: Option<u32>,
+    /// `source.ts_ms`.
+    pub time_ms: Option<i64>,
 }
 
 impl Format for &'static Envelope {

@@ -1,11 +1,13 @@
 //! Reads the envelope of a change event, and passes its rows to the JSON decoder with their row kinds. Pure.
 
+use super::complete_rows::CompleteRows;
 use super::connect::{self, ConnectSchemas, SourceDatabase, ValueEncoding};
 use super::envelope::{CdcDialect, ChangeAction, EnvelopeBody, EnvelopeOptions, MetadataType};
 use super::images::{self, Image, ImageRules};
 use super::partial_images::{FieldContent, ImageFields, ImageWriter};
 use super::truncation::{TruncateRule, is_truncate, table_of, text_of};
-use super::{SnapshotPart, SnapshotRow};
+use super::{ChangeRun, SnapshotPart, SnapshotRow};
+use crate::builder::batch::RowBatchBuilder;
 use crate::builder::column::ColumnValues;
 use crate::builder::nested::inner_fields;
 use crate::error::DecodeError;
@@ -15,7 +17,8 @@ use crate::json::object::{JsonObjectReader, JsonValue, ObjectError, members};
 use arrow::datatypes::{DataType, FieldRef, Schema, TimeUnit};
 use holdfast_dataflow::connector::RowKind;
 use holdfast_dataflow::text::{Leniency, time};
-use std::cell::Cell;
+use std::cell::RefCell;
+use xxhash_rust::xxh3::xxh3_64_with_seed;
 
 /// Indexes among the fields that are read. Those of `*.include` and of metadata follow.
 const ACTION: usize = 0;
@@ -25,8 +28,14 @@ const PAYLOAD: usize = 3;
 /// Debezium's `schema`, or Canal's `mysqlType`.
 const TYPES: usize = 4;
 const SOURCE: usize = 5;
-/// The six above, and the six of Canal's metadata.
+/// Only the dialects without `source` have these three.
+const DATABASE: usize = 6;
+const TABLE: usize = 7;
+const TIME: usize = 8;
+/// The nine above, and the rest of Canal's metadata.
 const FIELDS_MAX: usize = 12;
+/// The fields in which Debezium's connectors name their position in the log.
+const POSITION_FIELDS: [&[u8]; 5] = [b"lsn", b"file", b"pos", b"scn", b"commit_lsn"];
 const FULL_IMAGES: &str =
     "MySQL has not logged whole rows; set binlog_row_image = FULL, and send the table's rows again";
 const ALL_COLUMNS: &str = "GoldenGate has left out unchanged columns; make the database log all columns";
@@ -39,12 +48,7 @@ pub(crate) struct EnvelopeReader {
     schemas: ConnectSchemas,
     /// The table has a column whose encoding depends on the message's writer: `TIME` for Debezium, `BYTES` for Canal.
     depends_on_writer: bool,
-    /// A row has had every column that the query reads, so none of them is newer than the later messages.
-    has_had_all_columns: Cell<bool>,
-    /// Whether a message has had rows.
-    has_read_changes: bool,
-    /// [`SnapshotRow::table`] of the first snapshot.
-    snapshot_table: Option<u32>,
+    complete_rows: RefCell<CompleteRows>,
     /// Buffer for a row that is put together.
     merged: Vec<u8>,
 }
@@ -73,9 +77,13 @@ impl EnvelopeReader {
                 "source",
             ],
         };
+        names.extend_from_slice(match envelope.dialect {
+            CdcDialect::Debezium => &[],
+            CdcDialect::Canal => &["database", "table", "es"],
+            CdcDialect::Maxwell => &["database", "table", "ts"],
+            CdcDialect::GoldenGate => &["database", "table", "op_ts"],
+        });
         let included = options.includes.iter().map(|(field, _)| *field);
-        let names_table = options.truncates.is_some() && envelope.dialect != CdcDialect::Debezium;
-        let included = included.chain(["database", "table"].into_iter().filter(|_| names_table));
         for name in included.chain(options.metadata.iter().map(|(_, metadata)| metadata.field)) {
             if !names.contains(&name) {
                 names.push(name);
@@ -96,9 +104,7 @@ impl EnvelopeReader {
             },
             options,
             names,
-            has_had_all_columns: Cell::new(false),
-            has_read_changes: false,
-            snapshot_table: None,
+            complete_rows: RefCell::default(),
             merged: Vec::new(),
         }
     }
@@ -225,7 +231,7 @@ impl EnvelopeReader {
     fn note_table(&mut self, parts: &EnvelopeParts<'_>) -> Option<&TruncateRule> {
         self.options.truncates.as_ref().filter(|rule| rule.is_enabled())?;
         if self.options.envelope.dialect != CdcDialect::Debezium {
-            let [database, table] = ["database", "table"].map(|name| text_of(self.field(parts, name)));
+            let [database, table] = table_names(parts);
             self.options.truncates.as_mut()?.note([b"", database, b"", table]);
         } else if let Some(source) = object(parts[SOURCE]) {
             self.options.truncates.as_mut()?.note_source(source);
@@ -277,21 +283,22 @@ impl EnvelopeReader {
                 "the message's 'data' lacks columns that the query reads; {FULL_IMAGES}"
             ))));
         }
-        self.report_missing_columns(FULL_IMAGES, rows);
+        self.report_missing_columns(FULL_IMAGES, parts, rows);
         changed
     }
 
-    /// A change lacks a column that the query reads. Until a row has had that column, it may be newer than the message.
+    /// A change lacks a column that the query reads. Unless an earlier row has had that column, it may be newer than the change.
     #[cold]
-    fn report_missing_columns(&self, cause: &str, rows: &mut JsonDecoder) {
+    fn report_missing_columns(&self, cause: &str, parts: &EnvelopeParts<'_>, rows: &mut JsonDecoder) {
         let advice = format!("unless the database's table lacks the column too, {cause}");
-        match self.has_had_all_columns.get() {
+        let complete_rows = self.complete_rows.borrow();
+        match complete_rows.precede(table_hash(parts), rows.columns.input_part, change_time(parts)) {
             true => rows.columns.loss(images::LOST_COLUMNS, "", || {
                 format!("a change lacks a column that earlier rows had, so it would be NULL; {advice}")
             }),
             false => rows
                 .columns
-                .warning("changes without a column that no row has had yet", || advice),
+                .warning("changes without a column that no earlier row has had", || advice),
         }
     }
 
@@ -318,29 +325,21 @@ impl EnvelopeReader {
         if action == ChangeAction::Update {
             self.rules.has_full_identity.set(old.is_some());
         }
-        let follows_rows = std::mem::replace(&mut self.has_read_changes, true);
+        let dialect = self.options.envelope.dialect;
+        let snapshot_op = self.options.envelope.snapshot_op.as_bytes();
+        let is_snapshot = matches!(parts[ACTION], Some(JsonValue::Text(op_code)) if op_code == snapshot_op);
+        let is_declared = is_snapshot && matches!(dialect, CdcDialect::Debezium | CdcDialect::Maxwell);
+        let snapshot_row = is_declared.then(|| snapshot_row(parts));
+        if dialect == CdcDialect::Debezium {
+            note_run(&mut rows.columns, snapshot_row, parts);
+        }
         match (action, old) {
             (ChangeAction::Nothing, _) => Ok(()),
             (ChangeAction::Insert, _) => {
                 self.after(new?, None, parts, rows)?;
-                let snapshot_op = self.options.envelope.snapshot_op.as_bytes();
-                let is_snapshot =
-                    matches!(parts[ACTION], Some(JsonValue::Text(op_code)) if op_code == snapshot_op);
                 rows.columns.snapshot_rows += u64::from(is_snapshot);
-                if is_snapshot
-                    && matches!(
-                        self.options.envelope.dialect,
-                        CdcDialect::Debezium | CdcDialect::Maxwell
-                    )
-                {
-                    let row = snapshot_row(parts);
-                    rows.columns.snapshot_row = Some(row);
-                    let is_same_table = *self.snapshot_table.get_or_insert(row.table) == row.table;
-                    if row.part == SnapshotPart::First && follows_rows && is_same_table {
-                        rows.columns
-                            .repeated_snapshot_line
-                            .get_or_insert(rows.columns.line);
-                    }
+                if is_declared {
+                    rows.columns.snapshot_row = snapshot_row;
                 }
                 Ok(())
             }
@@ -399,7 +398,7 @@ impl EnvelopeReader {
         let missing = rows.missing_fields;
         self.update(before, after, parts, rows)?;
         if rows.missing_fields > missing {
-            self.report_missing_columns(ALL_COLUMNS, rows);
+            self.report_missing_columns(ALL_COLUMNS, parts, rows);
         }
         Ok(())
     }
@@ -515,8 +514,9 @@ impl EnvelopeReader {
         let row = rows.columns.rows();
         let missing = rows.missing_fields;
         self.fill(object, parts, rows)?;
-        if rows.missing_fields == missing {
-            self.has_had_all_columns.set(true);
+        if rows.missing_fields == missing && self.options.envelope.dialect != CdcDialect::Debezium {
+            let mut complete_rows = self.complete_rows.borrow_mut();
+            complete_rows.note(table_hash(parts), rows.columns.input_part, || change_time(parts));
         }
         let old = before.map(|_| image(rows, row - 1));
         let unchanged = self
@@ -584,6 +584,62 @@ fn snapshot_row(parts: &EnvelopeParts<'_>) -> SnapshotRow {
         other => text_of(other),
     };
     SnapshotRow::new(mark, table_of(source))
+}
+
+/// Begins a [`ChangeRun`] at the next row, unless that row continues the last run.
+#[inline]
+fn note_run(columns: &mut RowBatchBuilder, snapshot_row: Option<SnapshotRow>, parts: &EnvelopeParts<'_>) {
+    let snapshot_row = snapshot_row.filter(|row| row.part != SnapshotPart::Unmarked);
+    let may_continue = snapshot_row.is_none_or(|row| row.part == SnapshotPart::Further);
+    let last = columns.change_runs.last();
+    if may_continue && last.is_some_and(|run| run.snapshot_row == snapshot_row) {
+        return;
+    }
+    let mut run = ChangeRun {
+        row: columns.rows(),
+        line: columns.line,
+        snapshot_row,
+        log_position: None,
+        time_ms: None,
+    };
+    for (name, value) in members(object(parts[SOURCE]).unwrap_or(b"{}")) {
+        match value {
+            // A connector that does not know the time writes 0.
+            JsonValue::Number(_, time_ms) if *name == *b"ts_ms" => {
+                run.time_ms = time_ms.filter(|time_ms| *time_ms > 0)
+            }
+            JsonValue::Number(text, _) | JsonValue::Text(text) if POSITION_FIELDS.contains(&&*name) => {
+                let hash = xxh3_64_with_seed(text, 0) as u32;
+                run.log_position = Some(run.log_position.unwrap_or(0).wrapping_add(hash));
+            }
+            _ => {}
+        }
+    }
+    columns.change_runs.push(run);
+}
+
+/// The database and the table that a message of Canal, Maxwell or GoldenGate names.
+fn table_names<'j>(parts: &EnvelopeParts<'j>) -> [&'j [u8]; 2] {
+    [DATABASE, TABLE].map(|field| text_of(parts[field].unwrap_or(JsonValue::Null)))
+}
+
+fn table_hash(parts: &EnvelopeParts<'_>) -> u64 {
+    let [database, table] = table_names(parts);
+    xxh3_64_with_seed(table, xxh3_64_with_seed(database, 0))
+}
+
+/// A number that grows with the time of such a message's change.
+fn change_time(parts: &EnvelopeParts<'_>) -> Option<i64> {
+    /// Those from the year to the second.
+    const DIGITS: usize = 14;
+    match parts[TIME]? {
+        JsonValue::Number(_, time) => time,
+        JsonValue::Text(text) => {
+            let digits = text.iter().filter(|byte| byte.is_ascii_digit()).take(DIGITS);
+            Some(digits.fold(0, |time, digit| time * 10 + i64::from(digit - b'0')))
+        }
+        _ => None,
+    }
 }
 
 /// The zeros are what Debezium writes for a `NOT NULL` column that the database has not logged.

@@ -178,9 +178,14 @@ pub trait TextDecoder: Send {
         std::mem::take(&mut self.builder().snapshot_rows)
     }
 
-    /// The line at which Debezium's snapshot has begun after earlier rows of its table, if one has since the last call.
-    fn take_repeated_snapshot(&mut self) -> Option<u64> {
-        self.builder().repeated_snapshot_line.take()
+    /// What the buffered rows show of Debezium's snapshots. Call it before [`Self::flush`].
+    fn take_change_runs(&mut self) -> Vec<crate::ChangeRun> {
+        std::mem::take(&mut self.builder().change_runs)
+    }
+
+    /// The next records are those of the file with this number.
+    fn set_file(&mut self, number: usize) {
+        self.builder().input_part = crate::cdc::complete_rows::InputPart::File(number);
     }
 
     /// Whether the last [`ParseFailure`] is no fault, but a [`crate::DecodeError::Truncate`]. Call it once per failure.

@@ -228,3 +228,51 @@ fn an_update_is_written_as_a_deletion_and_an_insertion() {
         assert_eq!(read(&format, &wanted.map(str::as_bytes)), "-D[1, a]+I[1, null]");
     }
 }
+
+#[test]
+fn a_change_may_lack_a_column_only_if_it_is_older_than_the_rows_that_have_it() {
+    let messages = [
+        (
+            "canal-json",
+            r#"{"type":"UPDATE","table":"TABLE","es":TIME,"data":[ROW],"old":[{"id":1}]}"#,
+        ),
+        (
+            "maxwell-json",
+            r#"{"type":"update","table":"TABLE","ts":TIME,"data":ROW,"old":{"id":1}}"#,
+        ),
+        (
+            "ogg-json",
+            r#"{"op_type":"U","table":"TABLE","op_ts":"2025-01-01 00:00:0TIME.000000","before":ROW,"after":ROW}"#,
+        ),
+    ];
+    // A complete row is from partition 0, table `t` and time 5. The same of the next change, and whether that is a loss.
+    for (partition, table, time, is_loss) in [
+        (0, "t", "6", true),
+        (0, "t", "5", true),
+        (1, "t", "6", true),
+        (1, "t", "5", false),
+        (1, "t", "4", false),
+        (0, "shard", "6", false),
+    ] {
+        for (name, message) in messages {
+            let mut decoder = format(name, &[], &COLUMNS).decoder(&[], Wake::default());
+            for (partition, table, time, row) in [
+                (0, "t", "5", r#"{"id":2,"s":"a"}"#),
+                (partition, table, time, r#"{"id":2}"#),
+            ] {
+                let message = message
+                    .replace("TABLE", table)
+                    .replace("TIME", time)
+                    .replace("ROW", row);
+                decoder.set_partition(partition);
+                decoder.decode(Some(message.as_bytes())).unwrap();
+            }
+            let losses = decoder.take_losses();
+            assert_eq!(
+                losses.len(),
+                usize::from(is_loss),
+                "{name} {partition} {table} {time}"
+            );
+        }
+    }
+}

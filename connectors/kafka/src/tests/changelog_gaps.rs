@@ -7,7 +7,7 @@ use arrow::array::AsArray;
 use arrow::datatypes::Int64Type;
 use holdfast_dataflow::connector::{SourcePoll, SourceReader, SplitState};
 use holdfast_dataflow::graph::TableSpec;
-use holdfast_dataflow::resnapshot::ResnapshotEffect;
+use holdfast_dataflow::resnapshot::{ResnapshotEffect, SnapshotMarker};
 use holdfast_dataflow::retractions::{PartialImages, RepeatedRows};
 use std::sync::atomic::Ordering;
 
@@ -75,6 +75,10 @@ fn poll(reader: &mut Box<dyn SourceReader>, max_rows: usize) -> Vec<String> {
         SourcePoll::Changes(batch, _) => {
             let ids = batch.rows.column(0).as_primitive::<Int64Type>().values().iter();
             ids.map(ToString::to_string).collect()
+        }
+        // The lower half of the occurrence is the offset of the snapshot's last row.
+        SourcePoll::Marker(SnapshotMarker::DoubtfulEnd(occurrence)) => {
+            vec![format!("End?{}", occurrence as u32)]
         }
         SourcePoll::Marker(marker) => vec![format!("{marker:?}")],
         _ => Vec::new(),
@@ -217,9 +221,9 @@ fn a_repeated_snapshot_is_swept_or_blocks_the_job() {
             Normalized,
             "change first true last change",
             "",
-            "2 Begin 3 4 5 End 6",
+            "2 Begin 3 4 5 End?5 6",
         ),
-        (Normalized, "first first last", "", "Begin 2 Begin 3 4 End"),
+        (Normalized, "first first last", "", "Begin 2 Begin 3 4 End?4"),
         (Normalized, "last", "offset 2 begins", "2"),
         (Normalized, "incremental change incremental", "", "2 3 4"),
         (Normalized, "first@other last@other", "", "2 3"),
@@ -246,6 +250,26 @@ fn a_repeated_snapshot_is_swept_or_blocks_the_job() {
         }
         expect(harness.restored_reader(&table, checkpoint.clone()), rows);
         expect_with_restores(&harness, &table, checkpoint, rows);
+    }
+}
+
+#[test]
+fn a_table_can_declare_what_the_missing_rows_of_a_snapshot_mean() {
+    // The option, the records before the update that sets it, and what the job reads before and after that.
+    for (missing_rows, records, before, after) in [
+        ("delete", "change", "2", "Begin 3 4 End 5"),
+        ("keep", "change", "2", "3 4 5"),
+        ("keep", "first", "Begin 2", "3 4 5"),
+    ] {
+        let (harness, mock) = KafkaHarness::mocked(1);
+        let mut table = table_of(&harness, Plan::Normalized);
+        append(&mock, 0, &format!("first last {records}"));
+        let checkpoint = expect(harness.reader(&table), &format!("0 1 {before}"));
+        let rest = if records == "first" { "true" } else { "first" };
+        append(&mock, 0, &format!("{rest} last change"));
+        let option = "scan.snapshot.missing-rows".to_owned();
+        table.options.insert(option, missing_rows.to_owned());
+        expect(harness.restored_reader(&table, checkpoint), after);
     }
 }
 
