@@ -66,7 +66,18 @@ pub(crate) fn ambiguous_line(record: &[u8]) -> DecodeError {
 pub(crate) fn ambiguous_backslash() -> DecodeError {
     DecodeError::Malformed(
         "the record has a backslash that may be an escape; if it is, as in PostgreSQL's text format, set \
-         'csv.escape-character' = '\\'; if it is text, set 'csv.field-delimiter' = '\\t'"
+         'csv.escape-character' = '\\' and 'csv.disable-quote-character' = 'true'; if it is text, set \
+         'csv.field-delimiter' = '\\t'"
+            .to_owned(),
+    )
+}
+
+/// The error for a field in quotes that it does not need, in such a file.
+#[cold]
+pub(crate) fn ambiguous_quotes() -> DecodeError {
+    DecodeError::Malformed(
+        "a field's quotes may be part of its text; if they are, as in PostgreSQL's text format, set \
+         'csv.disable-quote-character' = 'true'; if they enclose it, set 'csv.field-delimiter' = '\\t'"
             .to_owned(),
     )
 }

@@ -87,6 +87,8 @@ impl CsvDecoder {
                 .escape
                 .or(self.layout.has_ambiguous_backslashes.then_some(b'\\')),
         };
+        let first_quote = self.layout.has_ambiguous_quotes.then(|| memchr(b'"', input));
+        let input = &input[..first_quote.flatten().unwrap_or(input.len())];
         let mut records = self.run_offsets.cut(input, marks, width, max_rows);
         let whole = records;
         records = self.regular_prefix(input, records);
@@ -240,6 +242,9 @@ impl CsvDecoder {
                 let mut field = std::mem::take(&mut self.field);
                 let end = read_field(&self.options, record, at, &mut field);
                 let result = end.and_then(|end| {
+                    if quoted && self.layout.has_ambiguous_quotes && !needs_quotes(&field, width) {
+                        return Err(csv_advice::ambiguous_quotes());
+                    }
                     match self.layout.fields.get(index) {
                         Some(Some(column)) if self.options.is_escaped_null(&record[at..end], quoted) => {
                             self.columns.columns[*column].null()?;
@@ -458,9 +463,16 @@ impl DecodeMessage for CsvDecoder {
     buffers_in_columns!();
 }
 
-/// Whether a record has one of the sequences that PostgreSQL's text format writes.
+/// Whether a record has one of the sequences that PostgreSQL's text format or `mysql --batch` writes.
 fn has_escape_sequence(record: &[u8]) -> bool {
-    memchr_iter(b'\\', record).any(|at| record.get(at + 1).is_some_and(|next| b"\\bfnrtv".contains(next)))
+    memchr_iter(b'\\', record).any(|at| record.get(at + 1).is_some_and(|next| b"\\0bfnrtv".contains(next)))
+}
+
+/// Whether a writer of tab-separated rows with `width` fields has to quote this value. Text that spans as many tabs as a row has
+/// may be the end of one row and the beginning of the next.
+fn needs_quotes(value: &[u8], width: usize) -> bool {
+    let spans_rows = value.contains(&b'\n') && memchr_iter(b'\t', value).count() + 1 >= width;
+    !spans_rows && (value.is_empty() || value.iter().any(|byte| b"\t\r\n\"".contains(byte)))
 }
 
 fn without_return(record: &[u8]) -> &[u8] {

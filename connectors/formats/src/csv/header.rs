@@ -32,6 +32,8 @@ pub(crate) struct CsvLayout {
     pub(crate) ambiguous_line: Vec<u8>,
     /// The file may be in PostgreSQL's text format, and no option says whether its backslashes are escapes.
     pub(crate) has_ambiguous_backslashes: bool,
+    /// As above, and the header has neither quotes nor a spreadsheet's line end. That format does not quote its fields.
+    pub(crate) has_ambiguous_quotes: bool,
     /// Spaces follow the delimiters, and are not part of the fields.
     pub(crate) has_padding: bool,
     /// With `csv.ignore-first-line`, the fields that the skipped line contradicts.
@@ -448,6 +450,9 @@ impl<'a> HeaderParser<'a> {
             // Excel's line `sep=` rules PostgreSQL out.
             layout.has_ambiguous_backslashes =
                 options.delimiter == b'\t' && options.escape.is_none() && self.start.bytes == 0;
+            let is_plain = memchr::memchr2(b'"', b'\r', &self.head[..before.bytes]).is_none();
+            layout.has_ambiguous_quotes =
+                layout.has_ambiguous_backslashes && options.quote == Some(b'"') && is_plain;
         }
         FileHeader {
             layout: FileLayout {

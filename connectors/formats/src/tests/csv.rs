@@ -300,6 +300,22 @@ fn a_backslash_sequence_below_a_header_with_tabs_needs_an_option() {
 }
 
 #[test]
+fn needless_quotes_below_a_plain_header_with_tabs_need_an_option() {
+    for record in ["Ben\t\"Big\"\n", "Ben\t\"a\nCleo\tb\"\n"] {
+        let error = read(&[], &TOWNS, &format!("name\tcity\nAnna\tRome\n{record}")).unwrap_err();
+        assert!(error.starts_with("3: a field's quotes may be"), "{error}");
+    }
+    let text = "name\tcity\nBen\t\"Big\"\n";
+    assert_eq!(
+        rows(&[("csv.disable-quote-character", "true")], &TOWNS, text),
+        ["Ben|\"Big\""]
+    );
+    assert_eq!(rows(&[("csv.field-delimiter", "\\t")], &TOWNS, text), ["Ben|Big"]);
+    assert_eq!(rows(&[], &TOWNS, &text.replace('\n', "\r\n")), ["Ben|Big"]);
+    assert_eq!(rows(&[], &TOWNS, "name\tcity\nBen\t\"a\tb\"\n"), ["Ben|a\tb"]);
+}
+
+#[test]
 fn ignore_first_line_skips_any_first_record() {
     let option = ("csv.ignore-first-line", "true");
     for header in ["name,city", "Name,Town", "a,b", "name", ""] {
