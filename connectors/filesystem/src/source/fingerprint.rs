@@ -31,6 +31,8 @@ pub(super) struct FirstLineHashes {
     pub for_assignment: Option<u64>,
     /// The line is a header that no option announces, which all files of the table may share.
     pub is_header: bool,
+    /// The hash of the complete line below such a header.
+    pub first_row: Option<u64>,
 }
 
 pub(super) fn first_line_hashes(
@@ -44,14 +46,11 @@ pub(super) fn first_line_hashes(
     let line_ends = line_ends_of(path, format, true)?;
     line_ends.swap(&mut head);
     let text = head.strip_prefix(BYTE_ORDER_MARK).unwrap_or(&head);
-    let (before, is_header) = match decoder.parse_header(text, false) {
-        Ok(Some(header)) => (
-            header.before.bytes - header.detected_bytes,
-            header.detected_bytes > 0,
-        ),
-        Ok(None) => (text.len(), false),
+    let (before, header_bytes) = match decoder.parse_header(text, false) {
+        Ok(Some(header)) => (header.before.bytes - header.detected_bytes, header.detected_bytes),
+        Ok(None) => (text.len(), 0),
         // The reader of the file reports the error.
-        Err(_) => (0, false),
+        Err(_) => (0, 0),
     };
     let rows = text.get(before..).unwrap_or_default();
     // A carriage return belongs to the line, so the hash stays the same if a line feed is appended to it.
@@ -66,10 +65,13 @@ pub(super) fn first_line_hashes(
     } else {
         rows
     };
+    let below_header = rows.get(header_bytes..).filter(|_| header_bytes > 0);
+    let first_row = below_header.and_then(|rows| Some(&rows[..memchr(b'\n', rows)?]));
     Ok(FirstLineHashes {
         complete: line.map(hash),
         for_assignment: line.or((!unfinished.is_empty()).then_some(unfinished)).map(hash),
-        is_header,
+        is_header: header_bytes > 0,
+        first_row: first_row.map(hash),
     })
 }
 

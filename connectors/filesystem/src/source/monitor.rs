@@ -20,6 +20,7 @@ use super::split::FileSplit;
 use super::stream::text_before;
 use super::table::{FileListing, ListedFile};
 use super::text_reader::TextFileReader;
+use holdfast_common::features::FIRST_ROWS;
 use holdfast_dataflow::connector::{ConnectorError, SplitState};
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
@@ -458,6 +459,9 @@ impl TextFileReader {
             false => None,
         };
         let begins_alike = new_line.is_some_and(|line| line.complete == position.first_line());
+        let has_same_row = |line: FirstLineHashes| {
+            !line.is_header || line.first_row.is_some() && line.first_row == position.first_row
+        };
         if is_coded && begins_alike {
             return Err(ConnectorError::data(format!(
                 "file '{}' was changed after it had been read to its end ({} bytes): files that are compressed or in UTF-16 must \
@@ -479,8 +483,7 @@ impl TextFileReader {
                 false => FileChange::Removed(&place),
             };
             self.block(split, change)?;
-        } else if has_content && (is_object || (begins_alike && new_line.is_some_and(|line| !line.is_header)))
-        {
+        } else if has_content && (is_object || (begins_alike && new_line.is_some_and(has_same_row))) {
             // Elsewhere a name is used again for other rows, as by a log that is rotated.
             self.block(split, FileChange::ReplacedAfterItsEnd)?;
         }
@@ -510,7 +513,7 @@ impl TextFileReader {
             if is_known || !self.reads(&name, line.for_assignment) {
                 self.others.insert(name, found.stat);
             } else {
-                new.push((name, found, line.complete));
+                new.push((name, found, line));
             }
         }
         if new.is_empty() {
@@ -525,17 +528,18 @@ impl TextFileReader {
             let mut id = name.clone();
             // Another file had its name before, or has it for another subtask.
             if self.assigns_by_first_line() || stems.contains(&id) {
-                id = format!("{name}//~{:x}", line.unwrap_or(found.stat.object));
+                id = format!("{name}//~{:x}", line.complete.unwrap_or(found.stat.object));
             }
             while !stems.insert(id.clone()) {
                 id.push('+');
             }
             let identity = FileIdentity {
-                first_line: line.unwrap_or(0),
+                first_line: line.complete.unwrap_or(0),
                 object: found.stat.object,
             };
             let position = FilePosition {
                 identity: Some(identity),
+                first_row: self.stored_first_row(line),
                 checksum: Some(0),
                 size: found.stat.size,
                 mtime_ns: found.stat.mtime_ns,
@@ -567,6 +571,11 @@ impl TextFileReader {
         first_line_hashes(path, &*self.format, &*self.decoder)
     }
 
+    fn stored_first_row(&self, line: FirstLineHashes) -> Option<u64> {
+        line.first_row
+            .filter(|_| self.context.feature_level >= FIRST_ROWS)
+    }
+
     /// Whether this subtask reads a file. A file without a row is assigned by its name until it has one.
     fn reads(&self, name: &str, first_line: Option<u64>) -> bool {
         match first_line {
@@ -586,6 +595,7 @@ impl TextFileReader {
         }
         let line = self.first_line_of(&split.path)?;
         let is_mine = self.reads(split.name(), line.for_assignment);
+        self.splits[index].position.first_row = self.stored_first_row(line);
         if !is_mine {
             self.drop_split(index);
         } else if let Some(identity) = &mut self.splits[index].position.identity {
