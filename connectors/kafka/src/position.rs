@@ -209,6 +209,14 @@ impl PartitionPosition {
         Self::new(0, self.stop)
     }
 
+    /// Identifies the offsets of all partitions of a checkpoint, in any order.
+    pub(super) fn digest(splits: &[(TopicPartition, Self)]) -> u64 {
+        let hash = |(split, position): &(TopicPartition, Self)| {
+            xxhash_rust::xxh3::xxh3_64_with_seed(split.id().as_bytes(), position.next.cast_unsigned())
+        };
+        splits.iter().map(hash).fold(0, u64::wrapping_add)
+    }
+
     /// Without what release 0.5.0 cannot read ([`holdfast_common::features::KAFKA_SWEEPS`]).
     pub(super) fn without_sweeps(mut self) -> Self {
         self.is_first_pass = false;

@@ -6,7 +6,7 @@ use std::collections::BTreeSet;
 use test_kit::cluster::{Cluster, Options};
 use test_kit::job::JobId;
 use test_kit::kafka::Kafka;
-use test_kit::wait::{self, LATER};
+use test_kit::wait::{self, LATER, SOON};
 
 pub const OFTEN: &str = "SET 'execution.checkpointing.interval' = '300 ms'; SET 'parallelism.default' = '1';";
 pub const ONCE: &str = "SET 'restart-strategy.type' = 'none';";
@@ -300,7 +300,13 @@ fn kafka_tells_of_deleted_records_and_bad_ones() {
         assert_eq!(kafka.committed(&input, &input)?, 1);
         kafka.produce(&input, (1..4).map(|id| json!({ "id": id })))?;
         kafka.trim(&input, 3)?;
-        fails_with(cluster, &copy("")?, "no longer has offset 1: retention")?;
+        let behind = copy("")?;
+        wait::until_true("a loss", LATER, || {
+            let blocked = cluster.rest().get(&format!("/v1/jobs/{}", behind.0), SOON)?["standstill"].clone();
+            let error = blocked["error"].as_str().unwrap_or_default();
+            Ok(blocked["loss"].is_string() && error.contains("no longer has offset 1: retention"))
+        })?;
+        cluster.cancel(&behind)?;
         cluster.wait_state(&copy(reset)?, "FINISHED", LATER)?;
         assert_eq!(kafka.consume(&output)?, [r#"{"id":0}"#, r#"{"id":3}"#]);
         kafka.produce(&input, ["no JSON"])?;

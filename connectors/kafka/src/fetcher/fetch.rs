@@ -16,6 +16,7 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 use tokio::time::{Instant, sleep, sleep_until};
 
+const EXPIRED_RECORDS: &str = "partitions whose unread records retention has deleted";
 const RESET_SOURCE: &str = "run `holdfast update` with --reset-source TABLE, which starts every partition where the table's \
     options say, so records that are read again count again";
 
@@ -312,7 +313,7 @@ impl KafkaFetcher {
     }
 
     /// Where a partition resumes whose position is not in the log, even if the log has grown past the position since. Records
-    /// are skipped only before the job's first fetch, or if the job has failed on the only one.
+    /// are skipped only before the job's first fetch, if the job has failed on the only one, or if a user accepts the loss.
     pub(super) async fn reset(&self, topic_partition: &TopicPartition) -> Result<i64, Error> {
         let oldest = self.offset(topic_partition, At::Earliest).await?;
         let (position, wants_oldest) = self.update(topic_partition, |partition_state| {
@@ -337,20 +338,24 @@ impl KafkaFetcher {
                  truncated, restored or recreated; to continue with the job's state, {RESET_SOURCE}"
             )));
         }
-        let takes_offsets =
-            self.reading.topics.single().is_some() && self.reading.changelog != Changelog::Upsert;
-        let remedy = match takes_offsets {
-            true => format!(
-                "run `holdfast update` with 'scan.startup.mode' = 'specific-offsets' and 'scan.startup.specific-offsets' = \
-                 'partition:{},offset:N', where N is the partition's earliest offset",
-                topic_partition.partition
-            ),
-            false => RESET_SOURCE.to_owned(),
-        };
-        Err(Error::DataLoss(format!(
-            "{topic_partition} no longer has offset {next}: retention has deleted records that were not read; to continue \
-             without them and keep the job's state, {remedy}"
-        )))
+        let event = format!(
+            "{topic_partition} no longer has offset {next}: retention has deleted records that were not read"
+        );
+        // The next attempt meets the gap where it starts, as does the one after the acceptance.
+        if self
+            .start_offsets
+            .get(topic_partition)
+            .is_some_and(|start| *start != next)
+        {
+            return Err(Error::DataLoss(event));
+        }
+        let message = format!(
+            "{event}. If you accept this loss, each such partition continues at its earliest offset, and the result lacks those \
+             records; raise the topic's retention"
+        );
+        let occurrence = format!("{} {:?}", self.reading.table, self.restored);
+        self.block_unless_accepted(&Loss::new(EXPIRED_RECORDS, &occurrence, message))?;
+        Ok(oldest)
     }
 }
 

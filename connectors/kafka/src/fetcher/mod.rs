@@ -73,6 +73,10 @@ struct KafkaFetcher {
     /// When the reader expects its next barrier, if records can wait for that.
     next_barrier: watch::Receiver<Option<Instant>>,
     partitions: RefCell<BTreeMap<TopicPartition, PartitionState>>,
+    /// See [`PartitionPosition::digest`]. `None` at the first start.
+    restored: Option<u64>,
+    /// Where the partitions were when the fetcher began.
+    start_offsets: BTreeMap<TopicPartition, i64>,
     /// How many splits the reader was given.
     splits: Cell<usize>,
     /// How many partitions the table's topics had in the last metadata.
@@ -102,7 +106,7 @@ impl FetcherHandle {
         reading: &Arc<SourceConfig>,
         context: &SourceContext,
         splits: Vec<(TopicPartition, PartitionPosition)>,
-        is_restored: bool,
+        restored: Option<u64>,
     ) -> Self {
         let (arrivals_in, arrivals) = mpsc::channel(ARRIVALS_MAX);
         let (progress, progress_out) = watch::channel(CheckpointedPositions::new());
@@ -116,6 +120,11 @@ impl FetcherHandle {
             paused: paused_out,
             next_barrier: next_barrier_out,
             partitions: RefCell::default(),
+            restored,
+            start_offsets: (splits
+                .iter()
+                .map(|(split, position)| (split.clone(), position.next)))
+            .collect(),
             splits: Cell::default(),
             table_partitions: Cell::default(),
             last_error: RefCell::default(),
@@ -125,7 +134,7 @@ impl FetcherHandle {
             leader_lost: Notify::new(),
             leaders_found: Notify::new(),
         };
-        holdfast_runtime::io_pool::spawn(move || fetcher.run(splits, is_restored, progress_out));
+        holdfast_runtime::io_pool::spawn(move || fetcher.run(splits, progress_out));
         Self {
             arrivals,
             progress,
@@ -140,9 +149,9 @@ impl KafkaFetcher {
     async fn run(
         self,
         splits: Vec<(TopicPartition, PartitionPosition)>,
-        is_restored: bool,
         progress: watch::Receiver<CheckpointedPositions>,
     ) {
+        let is_restored = self.restored.is_some();
         self.follow(splits, !is_restored && self.reading.starts_at_oldest());
         if is_restored {
             self.partitions

@@ -41,9 +41,9 @@ fn a_log_that_was_truncated_without_a_new_epoch_stays_out_of_range() {
 }
 
 #[test]
-fn records_that_retention_has_deleted_are_skipped_only_by_named_offsets() {
+fn records_that_retention_has_deleted_are_skipped_only_by_named_offsets_or_an_acceptance() {
     for reset in ["none", "earliest", "latest"] {
-        let (harness, mock) = KafkaHarness::mocked(1);
+        let (mut harness, mock) = KafkaHarness::mocked(1);
         mock.state().append(0, 0..3);
         let table = harness.table(&format!("{EARLIEST}|properties.auto.offset.reset={reset}"));
         let mut running = harness.reader(&table);
@@ -54,15 +54,10 @@ fn records_that_retention_has_deleted_are_skipped_only_by_named_offsets() {
         state.logs[0].start = 5;
         drop(state);
         let error = failure(&mut running);
-        assert!(
-            error.contains("no longer has offset 3") && error.contains("'partition:0,offset:N'"),
-            "{error}"
-        );
+        assert!(error.contains("no longer has offset 3"), "{error}");
         mock.state().logs[0].start = 6;
-        assert_eq!(
-            failure(&mut harness.restored_reader(&table, checkpoint.clone())),
-            error
-        );
+        let loss = failure(&mut harness.restored_reader(&table, checkpoint.clone()));
+        assert!(loss.contains("data loss") && loss.contains(&error), "{loss}");
 
         let named = "scan.startup.mode=specific-offsets|scan.startup.specific-offsets=partition:0,offset:6";
         let edits = SourceEdits {
@@ -74,7 +69,36 @@ fn records_that_retention_has_deleted_are_skipped_only_by_named_offsets() {
             read(&mut harness.restored_reader(&harness.table(named), splits), 2),
             [6, 7]
         );
+        let mut blocked = harness.restored_reader(&table, checkpoint.clone());
+        harness.accept_next_loss(&mut blocked);
+        assert_eq!(read(&mut harness.restored_reader(&table, checkpoint), 2), [6, 7]);
     }
+}
+
+#[test]
+fn one_acceptance_covers_the_partitions_behind_retention_and_no_later_gap() {
+    let (mut harness, mock) = KafkaHarness::mocked(3);
+    let table = harness.table(EARLIEST);
+    (0..3).for_each(|partition| mock.state().append(partition, [0]));
+    let mut reader = harness.reader(&table);
+    read(&mut reader, 3);
+    let checkpoint = reader.snapshot().unwrap();
+    drop(reader);
+    let expire = |partition: usize| {
+        let mut state = mock.state();
+        state.append(partition, [1, 2]);
+        state.logs[partition].start = 2;
+    };
+    (0..2).for_each(expire);
+    let mut blocked = harness.restored_reader(&table, checkpoint.clone());
+    harness.accept_next_loss(&mut blocked);
+    let mut reader = harness.restored_reader(&table, checkpoint);
+    assert_eq!(read(&mut reader, 2), [2, 2]);
+    let checkpoint = reader.snapshot().unwrap();
+    drop(reader);
+    expire(2);
+    let error = failure(&mut harness.restored_reader(&table, checkpoint));
+    assert!(error.contains("partition 2 no longer has offset 1"), "{error}");
 }
 
 #[test]
