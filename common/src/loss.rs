@@ -10,6 +10,8 @@ use xxhash_rust::xxh3::xxh3_64;
 /// What precedes an id in a message.
 const CODE_PREFIX: &str = "data loss ";
 const HEX_DIGITS: usize = 12;
+/// See [`LossId::is_past`].
+const PAST_BIT: u64 = 1 << (4 * HEX_DIGITS - 1);
 
 /// Names one occurrence of a loss within a job. Every attempt that meets the occurrence computes the same id.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
@@ -26,7 +28,19 @@ impl LossId {
     /// The id of the loss of this kind at this occurrence. Ids are stored, so the hash never changes.
     #[must_use]
     pub fn of(kind: &str, occurrence: &str) -> Self {
-        Self(xxh3_64(format!("{kind}\0{occurrence}").as_bytes()) >> (64 - 4 * HEX_DIGITS))
+        Self(xxh3_64(format!("{kind}\0{occurrence}").as_bytes()) & (PAST_BIT - 1))
+    }
+
+    /// The same occurrence as one that [is past](Self::is_past).
+    #[must_use]
+    pub fn past(self) -> Self {
+        Self(self.0 | PAST_BIT)
+    }
+
+    /// Whether only the attempt that has met the loss has the evidence, so that no later one would block at it.
+    #[must_use]
+    pub fn is_past(self) -> bool {
+        self.0 & PAST_BIT != 0
     }
 
     /// The words by which a message names the loss.
@@ -68,6 +82,8 @@ mod tests {
         #[test]
         fn a_wrapped_message_names_its_loss(occurrence in ".*", before in "[^d]*", after in ".*") {
             let id = LossId::of("kind", &occurrence);
+            prop_assert!(!id.is_past());
+            prop_assert!(LossId::named_in(&id.past().code()).is_some_and(LossId::is_past));
             prop_assert_eq!(LossId::named_in(&format!("{before}{}: {after}", id.code())), Some(id));
         }
     }

@@ -39,6 +39,13 @@ impl Loss {
         }
     }
 
+    /// Marks a loss that the next attempt cannot meet again, so that an update does not take the place of its acceptance.
+    #[must_use]
+    pub fn past(mut self) -> Self {
+        self.id = self.id.past();
+        self
+    }
+
     #[must_use]
     pub fn id(&self) -> LossId {
         self.id

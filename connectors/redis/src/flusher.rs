@@ -97,7 +97,7 @@ impl RedisFlusher<'_> {
             String::from_utf8_lossy(&entry.key)
         );
         // The next attempt has no witness, so it does not meet the loss again.
-        let loss = Loss::new(LOST_WRITES, &self.context.attempt.to_string(), message);
+        let loss = Loss::new(LOST_WRITES, &self.context.attempt.to_string(), message).past();
         self.context.warnings.block_unless_accepted(&loss)
     }
 

@@ -70,10 +70,10 @@ pub use mapping::{
 pub use matching::{Comparison, compare};
 pub use replanning::{RuleSearch, has_other_plan};
 pub use report::{ChangedSetting, StateEntry, StateOutcome, StateReport};
-pub use rewinding::{LaterOutput, on_fallback, rewind, rewind_again, shared_sinks};
+pub use rewinding::{LaterOutput, keeps_rows, on_fallback, rewind, rewind_again, shared_sinks};
 pub use source_edits::SourceEdits;
 pub use steps::{CompareOptions, compare_with};
-pub use table::TableIdentity;
+pub use table::{TableIdentity, may_share_data};
 pub use takeover::backfillable_sinks;
 pub use update_history::UpdateHistory;
 pub use user_code::FunctionCode;

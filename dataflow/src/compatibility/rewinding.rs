@@ -35,7 +35,8 @@ pub struct LaterOutput {
 }
 
 /// Whether a table keeps what is written to it, unlike a printed or a discarded one.
-fn keeps_rows(table: &TableSpec) -> bool {
+#[must_use]
+pub fn keeps_rows(table: &TableSpec) -> bool {
     match table.descriptor.sink {
         Some(SinkKind::Upsert) => true,
         Some(SinkKind::Append) => !table.descriptor.location_options.is_empty(),

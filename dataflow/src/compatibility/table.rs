@@ -94,6 +94,45 @@ impl TableIdentity {
     }
 }
 
+/// Whether two tables have the same data, or may name it in two spellings. Servers do not count, since one has many addresses.
+#[must_use]
+pub fn may_share_data(one: &TableSpec, other: &TableSpec) -> bool {
+    if TableIdentity::of(one).continues(&TableIdentity::of(other)) {
+        return true;
+    }
+    let url = |table: &TableSpec| table.options.get(table.descriptor.database_option?).cloned();
+    let is_path = |table: &TableSpec| matches!(table.descriptor.location_options, [LocationOption::Path(_)]);
+    let (names, other_names) = (locations(one), locations(other));
+    let (Some(name), Some(other_name)) = (names.values().next(), other_names.values().next()) else {
+        return false;
+    };
+    match url(one).zip(url(other)) {
+        Some((url, other_url)) => {
+            // Equal names have been compared with their search paths.
+            name != other_name
+                && database_of(&url) == database_of(&other_url)
+                && end_alike(&name.to_lowercase(), &other_name.to_lowercase(), '.')
+        }
+        None => is_path(one) && is_path(other) && end_alike(name, other_name, '/'),
+    }
+}
+
+/// Whether two names may be one, of which either leaves out its schema or its working directory.
+fn end_alike(one: &str, other: &str, separator: char) -> bool {
+    let parts = |name: &'_ str| -> Vec<String> {
+        let (first, rest) = name.split_once(separator).unwrap_or((name, ""));
+        // An empty first part is the root directory.
+        let rest = rest.split(separator).filter(|part| !part.is_empty());
+        let parts = std::iter::once(first).chain(rest).filter(|part| *part != ".");
+        parts
+            .map(|part| part.trim_matches(['"', '`']).to_owned())
+            .collect()
+    };
+    let (one, other) = (parts(one), parts(other));
+    let is_same_store = one.iter().chain(&other).all(|part| !part.ends_with(':')) || one == other;
+    is_same_store && (one.ends_with(&other) || other.ends_with(&one))
+}
+
 /// The names of a table's data, by their digests.
 pub(super) fn locations(table: &TableSpec) -> BTreeMap<String, String> {
     let url = table
@@ -224,4 +263,24 @@ pub(super) fn same_columns(
 /// Whether a sink keeps one row for each key, so that it may get a row twice.
 pub(crate) fn takes_upserts(table: &TableSpec) -> bool {
     !table.primary_key.is_empty() && table.descriptor.sink != Some(SinkKind::Append)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_name_may_leave_out_its_schema_or_its_working_directory() {
+        for (one, other, separator, expected) in [
+            ("totals", "public.\"totals\"", '.', true),
+            ("a.totals", "b.totals", '.', false),
+            ("./out", "out", '/', true),
+            ("out", "/data//out", '/', true),
+            ("/out", "/data/out", '/', false),
+            ("out", "s3://bucket/out", '/', false),
+            ("a/out", "b/out", '/', false),
+        ] {
+            assert_eq!(end_alike(one, other, separator), expected, "{one} and {other}");
+        }
+    }
 }

@@ -58,13 +58,15 @@ fn kafka_group_has_the_last_offsets_when_a_job_has_ended() {
 
         // Totals that continue at the group's offsets would lack the earlier rows.
         let totals = "o SELECT COUNT(*) OVER (ORDER BY t) FROM (SELECT PROCTIME() AS t FROM i)";
-        let refusal = cluster
-            .submit(&script("", totals))
-            .expect_err("the job is accepted");
-        assert!(
-            format!("{refusal:#}").contains("would continue it with empty state"),
-            "{refusal:#}"
-        );
+        let of_new_group = script("", totals).replace(&group, "new");
+        let at_the_end = of_new_group.replace("reset' = 'earliest'", "reset' = 'latest'");
+        for script in [script("", totals), at_the_end] {
+            let refusal = cluster.submit(&script).expect_err("the job is accepted");
+            assert!(
+                format!("{refusal:#}").contains("would continue it with empty state"),
+                "{refusal:#}"
+            );
+        }
 
         // This sink has nothing to commit.
         let counting = cluster.submit(&script(

@@ -465,6 +465,8 @@ fn a_job_without_a_name_is_repeated_neither_by_apply_nor_by_up_after_an_edit() {
         cli(cluster, "run -d job.sql", 0, &[])?;
         let dry_run = "apply job.sql --dry-run -D pipeline.name=other";
         cli(cluster, dry_run, 2, &["would get the rows of both"])?;
+        write(cluster, &format!("/* again */ {SUMS}"))?;
+        cli(cluster, "run -d job.sql", 1, &["would get the rows of both"])?;
         cluster.down()?;
         write(cluster, FILTERED)?;
         cli(

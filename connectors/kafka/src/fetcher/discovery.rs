@@ -283,11 +283,8 @@ impl KafkaFetcher {
             .topic_id
             .map_or_else(|| next.to_string(), |id| id.to_string());
         let occurrence = format!("{} {log}", topic_partition.topic);
-        self.block_unless_accepted(&Loss::new(
-            "topics that were deleted under the job",
-            &occurrence,
-            message,
-        ))
+        let loss = Loss::new("topics that were deleted under the job", &occurrence, message);
+        self.block_unless_accepted(&loss.past())
     }
 
     /// Whether a partition waits for metadata. Reports those that have been out of reach for long.

@@ -309,7 +309,7 @@ impl KafkaSender {
             &occurrence,
             message,
         );
-        self.context.warnings.block_unless_accepted(&loss)
+        self.context.warnings.block_unless_accepted(&loss.past())
     }
 
     fn finish_batch(&mut self, interval: u64, charge: usize) {

@@ -1,6 +1,7 @@
 //! Decides which state a new job starts from: the one that its settings name, that of the ended job whose place it takes, or
 //! none.
 
+use super::losses::unaccepted_loss;
 use super::other_jobs::{duplicate, lost_totals, taken_slot};
 use super::restore::{Restore, allows_loss, refusal, restore};
 use super::updates::is_same_job;
@@ -57,7 +58,7 @@ pub(crate) async fn plan_new_job(
     let (graph, has_state) = (&new.planned.graph, new.restore.is_some());
     let mut reasons = Vec::from_iter(new.refusal.take());
     if reasons.is_empty() && !has_state {
-        reasons.extend(lost_totals(api, graph).await);
+        reasons.extend(lost_totals(api, graph, key).await);
     }
     reasons.extend(duplicate(api, sql, graph, key).await);
     reasons.extend(taken_slot(api, graph, request.resumes, has_state).await);
@@ -210,6 +211,7 @@ async fn resume(api: &Api, sql: &str, request: &JobRequest, job: &Job) -> Result
             job.id
         ));
     }
+    new.refusal = new.refusal.or_else(|| unaccepted_loss(job, graph));
     new.resumption.location = Some(location);
     Ok(Some(new))
 }

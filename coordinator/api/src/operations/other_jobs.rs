@@ -1,12 +1,12 @@
 //! Refuses a new job that would spoil what another job has written or still needs.
 
 use super::restore::allows_loss;
-use super::updates::is_same_script;
+use super::updates::{is_same_job, is_same_script};
 use crate::replication_slots::is_same_slot;
 use crate::{Api, results};
 use holdfast_common::JobId;
 use holdfast_common::config::options::JOB_NAME;
-use holdfast_dataflow::compatibility::{JobDescription, shared_sinks};
+use holdfast_dataflow::compatibility::{keeps_rows, may_share_data};
 use holdfast_dataflow::graph::{JobGraph, OperatorNode, TableSpec, Vertex};
 use holdfast_dataflow::operator::OperatorSpec;
 use holdfast_dataflow::takeover::RequiredHistory;
@@ -14,7 +14,7 @@ use holdfast_machine::state::{Job, JobStatus};
 use std::cmp::Reverse;
 use std::sync::Arc;
 
-/// The latest ended jobs that are compared with a new one, beside those of its name. Each may have to be planned.
+/// The latest jobs that are compared with a new one, beside those of its name. Each may have to be planned.
 const COMPARED_JOBS_MAX: usize = 100;
 const ACCEPT: &str = "or accept it with --allow-non-restored-state";
 
@@ -35,12 +35,14 @@ fn jobs(api: &Api, is_wanted: impl Fn(&Job) -> bool) -> Vec<Arc<Job>> {
     jobs
 }
 
-/// The name of a table that keeps its rows, that the `other` plan writes, and that one of these vertices of `planned` writes.
-fn shared_table(other: &JobGraph, planned: &JobGraph, vertices: &[&Vertex]) -> Option<String> {
-    let shared = shared_sinks(&JobDescription::of(other), planned);
-    let mut nodes = vertices.iter().flat_map(|vertex| &vertex.chain);
-    let sink = nodes.find(|node| shared.contains_key(&node.uid))?;
-    Some(sink.table()?.name.clone())
+/// The name of a table that keeps its rows, that the `other` plan writes, and that one of these vertices writes.
+fn shared_table(other: &JobGraph, vertices: &[&Vertex]) -> Option<String> {
+    let nodes = vertices.iter().flat_map(|vertex| &vertex.chain);
+    let sinks = nodes.filter(|node| matches!(node.spec, OperatorSpec::Sink(_)));
+    let mut tables = sinks.filter_map(OperatorNode::table);
+    let is_shared = |table: &TableSpec| other.sinks().any(|(_, theirs)| may_share_data(table, theirs));
+    let table = tables.find(|table| keeps_rows(table) && is_shared(table))?;
+    Some(table.name.clone())
 }
 
 /// A vertex, and those that get its rows.
@@ -56,26 +58,32 @@ fn downstream<'a>(graph: &'a JobGraph, first: &'a Vertex) -> Vec<&'a Vertex> {
     reached
 }
 
+/// Tells the earlier jobs of the submission with this idempotency key. Its later jobs have the first one's key with a number.
+fn siblings<'a>(api: &Api, key: Option<&'a str>) -> impl Fn(&Job) -> bool + use<'a> {
+    let first_key = key.and_then(|key| Some(key.rsplit_once('#')?.0));
+    let first_key = first_key.filter(|key| api.deps.handle.state().submissions.contains_key(*key));
+    move |job: &Job| {
+        let rest = first_key.and_then(|first| job.idempotency_key.as_ref()?.strip_prefix(first));
+        rest.is_some_and(|rest| rest.is_empty() || rest.starts_with('#'))
+    }
+}
+
 /// The refusal of a job whose script or name a running job has, if both write one table. `key` is the idempotency key of the
 /// submission, whose jobs may share both.
 pub(super) async fn duplicate(api: &Api, sql: &str, planned: &JobGraph, key: Option<&str>) -> Option<String> {
     if allows_loss(planned) {
         return None;
     }
-    // The later jobs of a submission have the first one's key with a number.
-    let first_key = key.and_then(|key| Some(key.rsplit_once('#')?.0));
-    let first_key = first_key.filter(|key| api.deps.handle.state().submissions.contains_key(*key));
-    let is_sibling = |job: &Job| {
-        let rest = first_key.and_then(|first| job.idempotency_key.as_ref()?.strip_prefix(first));
-        rest.is_some_and(|rest| rest.is_empty() || rest.starts_with('#'))
-    };
+    let is_sibling = siblings(api, key);
     // The statements of a session share its name, and may each add a batch of rows to one table.
     let is_endless = planned.sources().any(|(_, source)| !source.bounded);
     let is_named = is_endless && planned.settings.contains_key(JOB_NAME.info.key);
-    let is_alike = |job: &Job| (is_named && job.name == planned.name) || is_same_script(&job.sql, sql);
+    // A generated name consists of the sinks, so a script with another layout has it too.
+    let is_alike = |job: &Job| job.name == planned.name || is_same_script(&job.sql, sql);
     for job in jobs(api, |job| is_active(job) && !is_sibling(job) && is_alike(job)) {
-        if let Some(other) = api.graph(&job).await
-            && let Some(table) = shared_table(&other, planned, &Vec::from_iter(&planned.vertices))
+        if (is_named || is_same_job(api, &job, sql, planned).await)
+            && let Some(other) = api.graph(&job).await
+            && let Some(table) = shared_table(&other, &Vec::from_iter(&planned.vertices))
         {
             return Some(format!(
                 "job {} ('{}') is already running, and table '{table}' would get the rows of both; change that job with \
@@ -103,20 +111,33 @@ fn source_of(node: &OperatorNode) -> Option<&TableSpec> {
         .filter(|_| matches!(node.spec, OperatorSpec::Source(_)))
 }
 
-/// Whether a source that starts in the middle of its input may skip rows that the `other` job has read. A consumer group that
-/// the other job has not used is how users read a topic again.
-fn may_continue(table: &TableSpec, other: &JobGraph) -> bool {
-    let mode = table.options.get("scan.startup.mode");
+/// Whether a source that starts in the middle of its input may skip rows that an earlier job with the plan `other` has written.
+fn may_continue(table: &TableSpec, job: &Job, other: &JobGraph) -> bool {
+    let is = |key: &str, value: &str| (table.options.get(key)).map(|own| own.eq_ignore_ascii_case(value));
     let group = |table: &TableSpec| table.options.get("properties.group.id").cloned();
-    let nodes = other.vertices.iter().flat_map(|vertex| &vertex.chain);
-    mode.is_some_and(|mode| !mode.eq_ignore_ascii_case("group-offsets"))
-        || nodes
-            .filter_map(source_of)
-            .any(|other| group(other) == group(table))
+    let mut sources = other.sources().map(|(_, source)| &source.table);
+    // Running jobs may each fill a table from an input of their own.
+    if is_active(job)
+        && !other
+            .sources()
+            .any(|(_, source)| may_share_data(table, &source.table))
+    {
+        return false;
+    }
+    let has_checkpoint = job.checkpoint_stats.completed > 0 || !job.ancestors.is_empty();
+    let has_run =
+        job.exceptions.is_empty() && job.attempt.as_ref().is_some_and(|own| own.running_ms.is_some());
+    let may_skip_to_end = is("scan.startup.mode", "group-offsets") == Some(false)
+        || is("properties.auto.offset.reset", "latest") == Some(true);
+    match may_skip_to_end {
+        true => has_checkpoint || has_run,
+        // A group has offsets only after a checkpoint. One that the job has not used is how users read a topic again.
+        false => has_checkpoint && sources.any(|other| group(other) == group(table)),
+    }
 }
 
-/// The refusal of a job without state whose results would continue an ended job's table, but lack the earlier rows.
-pub(super) async fn lost_totals(api: &Api, planned: &JobGraph) -> Option<String> {
+/// The refusal of a job without state whose results would continue an earlier job's table, but lack the earlier rows.
+pub(super) async fn lost_totals(api: &Api, planned: &JobGraph, key: Option<&str>) -> Option<String> {
     // A source that starts in the middle, an operator that needs its earlier rows, and the vertices that get the results.
     let mut gaps: Vec<(&TableSpec, &OperatorNode, Vec<&Vertex>)> = Vec::new();
     for vertex in &planned.vertices {
@@ -133,11 +154,10 @@ pub(super) async fn lost_totals(api: &Api, planned: &JobGraph) -> Option<String>
     {
         return None;
     }
-    let has_output = |job: &Job| job.checkpoint_stats.completed > 0 || !job.ancestors.is_empty();
-    for (rank, job) in jobs(api, |job| !is_active(job) && has_output(job))
-        .iter()
-        .enumerate()
-    {
+    let is_sibling = siblings(api, key);
+    let has_started = |job: &Job| job.attempts > 0 || !job.ancestors.is_empty();
+    let earlier = jobs(api, |job| has_started(job) && !is_sibling(job));
+    for (rank, job) in earlier.iter().enumerate() {
         let is_finished_batch = job.status == JobStatus::Finished && job.last_state().is_none();
         if is_finished_batch || (rank >= COMPARED_JOBS_MAX && job.name != planned.name) {
             continue;
@@ -146,15 +166,13 @@ pub(super) async fn lost_totals(api: &Api, planned: &JobGraph) -> Option<String>
             && !other.is_muted()
             && let Some((source, operator, table)) = gaps
                 .iter()
-                .filter(|(source, ..)| may_continue(source, &other))
-                .find_map(|(source, operator, fed)| {
-                    Some((source, operator, shared_table(&other, planned, fed)?))
-                })
+                .filter(|(source, ..)| may_continue(source, job, &other))
+                .find_map(|(source, operator, fed)| Some((source, operator, shared_table(&other, fed)?)))
         {
             let id = job.id;
             return Some(format!(
                 "job {id} has written table '{table}', and '{}' would continue it with empty state, without the earlier rows of \
-                 '{}'; resume that job with `holdfast update {id} FILE`, or start from a savepoint, or read the input from its \
+                 '{}'; continue that job with `holdfast update {id} FILE`, or start from a savepoint, or read the input from its \
                  beginning, {ACCEPT}",
                 operator.name, source.name
             ));
@@ -175,10 +193,8 @@ pub(super) async fn taken_slot(
         return None;
     }
     let state = api.deps.handle.state();
-    // A new job replaces an ended one of the same name.
     let may_resume = |job: &Job| {
-        job.name != planned.name
-            && job.last_state().is_some()
+        job.last_state().is_some()
             && job.summary.is_none_or(|ended| ended.has_server_leftovers)
             && !state.has_successor_that_ran(job)
     };
@@ -188,7 +204,13 @@ pub(super) async fn taken_slot(
         let Some(other) = api.graph(&job).await else {
             continue;
         };
-        if let Some(table) = table_with_slot_of(api, planned, &other).await {
+        // A new job replaces an ended one of the same name. Unrelated scripts can have the same generated name.
+        let is_replaced = !is_active(&job)
+            && job.name == planned.name
+            && (planned.settings.contains_key(JOB_NAME.info.key)
+                || shared_table(&other, &Vec::from_iter(&planned.vertices)).is_some()
+                || !other.sinks().any(|(_, table)| keeps_rows(table)));
+        if !is_replaced && let Some(table) = table_with_slot_of(api, planned, &other).await {
             return Some(format!(
                 "table '{table}' names the replication slot of job {} ('{}'), which would miss the changes that this job \
                  reads; set another 'slot.name', {ACCEPT}",

@@ -1,5 +1,6 @@
 //! Updates: a new script for a job, planned and compared with the job's state before anything changes.
 
+use super::losses::unaccepted_loss;
 use super::new_job::{plan_new_job, require_autoscaler_ranges, require_effective_options};
 use super::other_jobs::taken_slot;
 use super::rescales::require_slots;
@@ -270,7 +271,9 @@ pub(super) async fn explain(
     {
         (draft.report.warnings).push(format!("{}; {}", outdated.message, outdated.advice));
     }
-    let refusal = refusal(&draft.report, &draft.planned.graph);
+    let graph = &draft.planned.graph;
+    let refusal = refusal(&draft.report, graph)
+        .or_else(|| unaccepted_loss(&job, graph).filter(|_| !draft.is_unchanged));
     Ok(Json(
         json!({ "unchanged": draft.is_unchanged, "state": draft.report, "refusal": refusal }),
     ))
@@ -322,7 +325,7 @@ pub(super) async fn update(
         return Ok(Json(json!({ "unchanged": true })).into_response());
     }
     let graph = &draft.planned.graph;
-    if let Some(reason) = refusal(&draft.report, graph) {
+    if let Some(reason) = refusal(&draft.report, graph).or_else(|| unaccepted_loss(&job, graph)) {
         return Err(conflict(format!("cannot update job {}: {reason}", job.id)));
     }
     require_slots(&api, &job, graph.parallelism)?;
