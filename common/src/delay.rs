@@ -11,6 +11,9 @@ pub const WORKER_HALF_LIFE: Duration = Duration::from_secs(10);
 pub const WORKER_TIMEOUT_FACTOR: u32 = 4;
 /// No measurement raises a worker's timeout beyond this.
 pub const WORKER_TIMEOUT_MAX: Duration = Duration::from_secs(30);
+/// A worker that missed this many heartbeats, or was silent for half of the timeout, gets no new slots, though it is not lost
+/// yet. No new attempt waits for its stale tasks.
+pub const MISSED_HEARTBEATS: u32 = 4;
 /// A worker with tasks sends so many messages within `heartbeat.suspicion-timeout`.
 pub const PINGS_PER_SUSPICION: u32 = 4;
 

@@ -17,6 +17,7 @@ use super::placement::Locality;
 use super::suspicion::{ReturnedSuspect, SuspicionDetector};
 use crate::live::WorkerHardware;
 use holdfast_common::clock::UnixMillis;
+use holdfast_common::delay::MISSED_HEARTBEATS;
 use holdfast_common::markers::{HEARTBEAT_TIMED_OUT, RECONNECT_TIMED_OUT};
 use holdfast_common::memory::{format_bytes, format_usage};
 use holdfast_common::{Incarnation, JobId};
@@ -29,9 +30,6 @@ const SUPERSEDED_MAX: usize = 1024;
 
 /// For how long after a worker has started a registration of its predecessor may still arrive.
 const JUST_STARTED_MS: u64 = 10_000;
-/// A worker that missed this many heartbeats, or was silent for half of the timeout, gets no new slots, though it is not
-/// lost yet.
-const MISSED_HEARTBEATS: u64 = 4;
 /// Shorter heartbeat intervals count as this, because timers and ticks are not more exact.
 const INTERVAL_MS_MIN: u64 = 50;
 /// How long a new leader waits for a worker whose address refuses connections, once the living workers are known to search for
@@ -724,10 +722,16 @@ impl WorkerRegistry {
         }
     }
 
+    /// The time of [`MISSED_HEARTBEATS`]. A worker's sinks overwrite no key for longer after its last heartbeat.
+    #[must_use]
+    pub fn missed_heartbeats_ms(&self) -> u64 {
+        u64::from(MISSED_HEARTBEATS) * self.interval_ms.max(INTERVAL_MS_MIN)
+    }
+
     /// Whether it is attached and its last heartbeat is recent enough for it to get work.
     #[must_use]
     pub fn is_fit(&self, entry: &WorkerEntry, now_ms: u64) -> bool {
-        let usual_ms = MISSED_HEARTBEATS * self.interval_ms.max(INTERVAL_MS_MIN);
+        let usual_ms = self.missed_heartbeats_ms();
         let delayed_ms = self.interval_ms + 2 * entry.delay.peak_ms(entry.last_contact_ms);
         let bearable_ms = usual_ms
             .max(delayed_ms)

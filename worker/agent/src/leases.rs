@@ -8,7 +8,7 @@
 //! waited in the socket during a pause, and a sink writes the changes that it restores as soon as it may.
 
 use crate::core::HeartbeatSettings;
-use holdfast_common::delay::{WORKER_TIMEOUT_FACTOR, WORKER_TIMEOUT_MAX};
+use holdfast_common::delay::MISSED_HEARTBEATS;
 use holdfast_common::{AttemptId, JobId};
 use holdfast_dataflow::write_lease::WriteLease;
 use parking_lot::{Mutex, MutexGuard};
@@ -32,6 +32,7 @@ const TICKS_PER_PAUSE: u32 = 4;
 struct LeaderConfirmation {
     /// The shortest silence after which the leader may replace an attempt.
     silence_max: Duration,
+    heartbeat_interval: Duration,
     /// That of the last answer. The next heartbeat reports it to the leader.
     round_trip: Duration,
     /// No attempt has a successor before this time.
@@ -40,11 +41,11 @@ struct LeaderConfirmation {
 
 impl LeaderConfirmation {
     /// The time counts from the heartbeat, because its answer may have waited in a broken link. Over a link that stays slow,
-    /// the leader allows a silence of several round trips, of which one is left as a margin.
+    /// the leader also waits for an interval and two round trips, by when the next answer arrives.
     fn renew(&mut self, sent: Instant, now: Instant) {
         let round_trip = now.duration_since(sent);
         let usual = std::mem::replace(&mut self.round_trip, round_trip).min(round_trip);
-        let over_slow_link = (usual * (WORKER_TIMEOUT_FACTOR - 1)).min(WORKER_TIMEOUT_MAX);
+        let over_slow_link = self.heartbeat_interval + usual * 2;
         self.until = Some(sent + self.silence_max.max(over_slow_link));
     }
 }
@@ -111,8 +112,11 @@ impl LeaseState {
     /// Pings are more punctual, and get half of their interval.
     pub fn set_heartbeats(&mut self, settings: HeartbeatSettings, now: Instant) {
         self.tick(now);
+        // After this silence, an attempt that has failed elsewhere is replaced without waiting for the worker.
+        let until_unfit = (settings.interval * MISSED_HEARTBEATS).min(settings.timeout / 2);
         self.confirmation = LeaderConfirmation {
-            silence_max: settings.suspicion.unwrap_or(settings.timeout),
+            silence_max: settings.suspicion.unwrap_or(until_unfit).min(until_unfit),
+            heartbeat_interval: settings.interval,
             ..LeaderConfirmation::default()
         };
         let until_lost = settings.timeout.saturating_sub(settings.interval) / 2;
@@ -336,14 +340,27 @@ mod tests {
     }
 
     #[test]
+    fn a_long_timeout_confirms_a_lease_only_while_a_restart_waits_for_the_worker() {
+        let (mut state, at) = running();
+        let settings = HeartbeatSettings {
+            timeout: Duration::from_secs(50),
+            suspicion: None,
+            ..DEFAULTS
+        };
+        state.set_heartbeats(settings, at(0));
+        state.confirmation.renew(at(0), at(1));
+        assert!(state.has_leader(at(800)) && !state.has_leader(at(801)));
+    }
+
+    #[test]
     fn a_lease_stays_confirmed_over_a_slow_link() {
         let (mut state, at) = running();
         state.set_heartbeats(DEFAULTS, at(0));
         state.confirmation.renew(at(0), at(500));
         assert!(!state.has_leader(at(500)));
         state.confirmation.renew(at(600), at(1_100));
-        // The next answer comes at 1,700 ms. The leader waits until 2,600 ms at least.
-        assert!(state.has_leader(at(2_100)) && !state.has_leader(at(2_101)));
+        // The next answer comes at 1,700 ms.
+        assert!(state.has_leader(at(1_800)) && !state.has_leader(at(1_801)));
     }
 
     #[tokio::test(start_paused = true)]

@@ -31,7 +31,8 @@ impl StaleTasks {
     }
 }
 
-/// Cancels the current attempt on all its workers, and waits for them until `timeout`.
+/// Cancels the current attempt on all its workers, and waits for them until `timeout`. With rare heartbeats it waits longer,
+/// until the write lease of a worker that is cut off has ended.
 pub(super) fn cancel_attempt(ctx: &mut Ctx<'_>, timeout: Duration) {
     let Some(attempt) = &ctx.job.attempt else {
         return;
@@ -42,7 +43,7 @@ pub(super) fn cancel_attempt(ctx: &mut Ctx<'_>, timeout: Duration) {
             send_cancel(ctx, attempt.id, worker);
         }
     }
-    ctx.shared.stale_tasks.until_ms = ctx.after(millis(timeout));
+    ctx.shared.stale_tasks.until_ms = ctx.after(millis(timeout).max(ctx.registry.missed_heartbeats_ms()));
 }
 
 /// Waits for the workers that report an earlier attempt. They were sent `Cancel` when they registered.
