@@ -31,6 +31,9 @@ pub const CALL_OUTCOMES: u32 = 6;
 /// From this level on the position of a monitored file has its first row below a header that no option announces.
 pub const FIRST_ROWS: u32 = 6;
 
+/// From this level on a CDC source sends the cascades of foreign keys to state. Below it, the source reads its table again.
+pub const CASCADE_MARKERS: u32 = 6;
+
 /// From this level on a `jdbc` scan reads in the order of a key, and its position has that key and the table's schema.
 pub const SCAN_KEYS: u32 = 6;
 

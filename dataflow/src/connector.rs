@@ -4,6 +4,7 @@
 //! A slot thread polls readers and writers, so they must not block on the network. Slow work is returned as a closure that
 //! runs on another thread.
 
+use crate::cascade::{CascadeTargets, SinkCascade};
 use crate::catalog::{CatalogRequest, CatalogResponse};
 use crate::compatibility::SourceEdits;
 pub use crate::connector_error::{ConnectorError, ConnectorErrorKind};
@@ -14,6 +15,7 @@ pub use crate::replay::Replay;
 use crate::resnapshot::{SnapshotMarker, SnapshotSupport, TruncateContext, TruncateSinks, WrittenRows};
 pub use crate::rows::{Changelog, RowKind};
 use crate::takeover::{LogExtent, MidInputStart};
+pub use crate::wake::Wake;
 use crate::warnings::Warnings;
 use crate::write_budget::WriteBudget;
 use crate::write_lease::WriteLease;
@@ -240,30 +242,6 @@ pub struct LookupResult {
     pub ranges: Vec<Range<usize>>,
 }
 
-/// Wakes the slot that a reader or writer is stepped by. A connector that waits for something elsewhere calls it when there
-/// is more to do, so that the slot need not busy-poll.
-#[derive(Clone)]
-pub struct Wake(Arc<dyn Fn() + Send + Sync>);
-
-impl Wake {
-    /// Calls `wake`, from any thread.
-    pub fn new(wake: impl Fn() + Send + Sync + 'static) -> Self {
-        Self(Arc::new(wake))
-    }
-
-    /// There is something to do.
-    pub fn wake(&self) {
-        (self.0)();
-    }
-}
-
-/// Does nothing: for callers that poll by themselves.
-impl Default for Wake {
-    fn default() -> Self {
-        Self::new(|| {})
-    }
-}
-
 #[derive(Clone)]
 pub struct SourceContext {
     pub job: JobId,
@@ -415,6 +393,9 @@ pub trait SourceReader: Send {
 
     /// Before the first poll, if the sinks that no state precedes can apply a `TRUNCATE` of this table.
     fn truncate_sinks_with(&mut self, _truncate: TruncateSinks) {}
+
+    /// Before the first poll, if the job's state and sinks can apply the cascades of this table's foreign keys.
+    fn apply_cascades_with(&mut self, _targets: CascadeTargets) {}
 
     /// Before the first poll, if only checkpoints make the job's output visible, and one begins at this interval. The reader may
     /// then read less often, as long as each record reaches the same [`Self::snapshot`]. Returns for how much longer a drain must
@@ -623,6 +604,21 @@ pub trait Sink: Send + Sync {
     fn truncate(&self, _written: &WrittenRows, _context: &TruncateContext) -> Result<(), ConnectorError> {
         Err(ConnectorError::definition(
             "this sink cannot be truncated".to_owned(),
+        ))
+    }
+
+    /// Applies cascades to the rows that the table has now, while the job writes others. A sink that can be truncated must
+    /// support it. Returns the hash of each deleted row's key. May block.
+    ///
+    /// # Errors
+    /// If some rows may be another writer's. [`ConnectorError::io`] is retried.
+    fn cascade(
+        &self,
+        _request: &SinkCascade,
+        _context: &TruncateContext,
+    ) -> Result<Vec<u64>, ConnectorError> {
+        Err(ConnectorError::definition(
+            "this sink cannot apply a cascade".to_owned(),
         ))
     }
 }

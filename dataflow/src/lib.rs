@@ -3,6 +3,7 @@
 
 pub mod adopt;
 pub mod buffer_limit;
+pub mod cascade;
 pub mod catalog;
 pub mod compatibility;
 pub mod connector;
@@ -35,6 +36,7 @@ pub mod truncate_events;
 pub mod udf;
 pub mod unknown_retractions;
 pub mod variant;
+mod wake;
 pub mod warnings;
 pub mod watermark_alignment;
 pub mod write_budget;

@@ -3,6 +3,7 @@
 //! The source puts a [`SnapshotMarker`] before and after the rows. An operator that keeps the table's rows by key emits only
 //! the rows that differ, and at the end deletes those that did not come. This file finds those operators in a job graph.
 
+use crate::cascade::RowCascade;
 use crate::compatibility::table::takes_upserts;
 use crate::connector::ConnectorError;
 use crate::descriptor::SinkKind;
@@ -68,7 +69,7 @@ pub struct TruncatedSink<'a> {
 }
 
 impl<'a> TruncatedSink<'a> {
-    fn new(source: &TableSpec, projections: &[&[ExprRef]], sink: &'a TableSpec) -> Self {
+    pub(crate) fn new(source: &TableSpec, projections: &[&[ExprRef]], sink: &'a TableSpec) -> Self {
         let origin = |column: usize| {
             let mut backwards = projections.iter().rev();
             backwards.try_fold(column, |column, projection| {
@@ -122,7 +123,7 @@ impl CopiedColumns {
 }
 
 /// The input column whose value an expression has.
-fn copied_column(expression: &ExprRef) -> Option<usize> {
+pub(crate) fn copied_column(expression: &ExprRef) -> Option<usize> {
     let is_copy = |term: &Term| matches!(term, Term::Call(call) if call.meaning == CallMeaning::Copy);
     match expression.terms().as_slice() {
         [Term::Column(column), calls @ ..] if calls.iter().all(is_copy) => Some(*column),
@@ -142,6 +143,8 @@ pub enum SnapshotMarker {
     DoubtfulEnd(u64),
     /// All rows are gone.
     Truncate,
+    /// A cascade, in the columns of the operator's input. The last one of a [`crate::cascade::CascadeBatch`] applies them all.
+    Cascade { cascade: RowCascade, is_last: bool },
 }
 
 /// Whether a source can read its table's rows again.
@@ -172,7 +175,7 @@ pub(crate) struct SourceConsumer<'a> {
     pub node: &'a OperatorNode,
     pub vertex: VertexId,
     /// The ids of the edges that bring it the source's markers; `None` if those could not stay in order with the rows.
-    edges: Option<Vec<u32>>,
+    pub edges: Option<Vec<u32>>,
 }
 
 impl SourceConsumer<'_> {

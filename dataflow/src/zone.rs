@@ -94,11 +94,6 @@ impl Zone {
         })
     }
 
-    /// All zones of the IANA database.
-    pub fn all_named() -> impl Iterator<Item = Zone> {
-        TZ_VARIANTS.iter().copied().map(Zone::Named)
-    }
-
     /// Whether clocks show the instant itself.
     #[must_use]
     pub fn is_utc(self) -> bool {

@@ -3,6 +3,7 @@
 
 pub mod array;
 mod cache;
+mod cascade;
 mod catalog;
 mod context;
 pub mod decode;

@@ -8,6 +8,7 @@ use arrow::record_batch::RecordBatch;
 use holdfast_base::async_sink::{AsyncTable, BufferFill, FlushPolicy, FlushQueue};
 use holdfast_base::lease::{confirmation, until_suspended};
 use holdfast_common::limits::BATCH_ROWS;
+use holdfast_dataflow::cascade::SinkCascade;
 use holdfast_dataflow::connector::{Changelog, ConnectorError, RowKind, SinkContext};
 use holdfast_dataflow::graph::TableSpec;
 use holdfast_dataflow::resnapshot::{TruncateContext, WrittenRows};
@@ -169,6 +170,10 @@ impl AsyncTable for JdbcSink {
                 }
                 failure
             })
+    }
+
+    fn cascade(&self, request: &SinkCascade, context: &TruncateContext) -> Result<Vec<u64>, ConnectorError> {
+        super::cascade::apply(&self.table, self.is_exclusive, request, context)
     }
 
     async fn run(

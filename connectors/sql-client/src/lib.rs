@@ -3,6 +3,7 @@
 //! Values cross this crate as the text that the database reads and writes, so the server converts between similar types. The
 //! values of a job's rows are always statement parameters. The crate knows neither Arrow nor table options.
 
+mod cascade;
 mod catalog;
 mod connection;
 mod dialect;
@@ -23,6 +24,7 @@ mod url;
 mod wire;
 mod write;
 
+pub use cascade::{CascadeStatement, TableCascade};
 pub use catalog::{CatalogClient, DescribedColumn};
 pub use dialect::SqlDialect;
 pub use error::{Error, JdbcErrorKind, TableLoss};

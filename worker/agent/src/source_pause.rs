@@ -7,6 +7,7 @@
 #![deny(clippy::missing_trait_methods)]
 
 use holdfast_common::{CheckpointId, JobId};
+use holdfast_dataflow::cascade::CascadeTargets;
 use holdfast_dataflow::compatibility::SourceEdits;
 use holdfast_dataflow::connector::{
     ConnectorError, Lookup, LookupContext, Replay, ServerLeftover, SnapshotChanges, Source, SourceContext,
@@ -218,6 +219,10 @@ impl SourceReader for PausableReader {
 
     fn truncate_sinks_with(&mut self, truncate: TruncateSinks) {
         self.reader.truncate_sinks_with(truncate);
+    }
+
+    fn apply_cascades_with(&mut self, targets: CascadeTargets) {
+        self.reader.apply_cascades_with(targets);
     }
 
     fn origins(&self) -> Option<RowOrigins> {

@@ -7,6 +7,7 @@ use crate::flow::rounds::Rounds;
 use bytes::{BufMut, Bytes, BytesMut};
 use holdfast_common::limits::{EXCHANGE_FRAME_BYTES_MAX, EXCHANGE_HELLO_BYTES_MAX};
 use holdfast_common::{AttemptId, CheckpointId, Incarnation, JobId};
+use holdfast_dataflow::cascade::{CascadeAction, RowCascade};
 use holdfast_dataflow::resnapshot::SnapshotMarker;
 use tokio::io::{AsyncRead, AsyncReadExt};
 
@@ -36,6 +37,9 @@ const SNAPSHOT_BEGIN: u8 = 0;
 const SNAPSHOT_END: u8 = 1;
 const TRUNCATE: u8 = 2;
 const DOUBTFUL_SNAPSHOT_END: u8 = 3;
+const CASCADE_DELETE: u8 = 4;
+const CASCADE_SET_NULL: u8 = 5;
+const CASCADE_SET: u8 = 6;
 
 /// The first frame of a connection.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -334,11 +338,46 @@ fn put_signal(payload: &mut BytesMut, signal: Signal) -> u8 {
                     payload.put_u8(DOUBTFUL_SNAPSHOT_END);
                     payload.put_u64_le(occurrence);
                 }
+                SnapshotMarker::Cascade { cascade, is_last } => put_cascade(payload, cascade, is_last),
             }
             MARKER
         }
         Signal::End => END,
     }
+}
+
+fn put_cascade(payload: &mut BytesMut, cascade: RowCascade, is_last: bool) {
+    let (action, new_key) = match cascade.action {
+        CascadeAction::Delete => (CASCADE_DELETE, [0; 2]),
+        CascadeAction::SetNull => (CASCADE_SET_NULL, [0; 2]),
+        CascadeAction::Set(key) => (CASCADE_SET, key),
+    };
+    payload.put_u8(action);
+    payload.put_u8(is_last.into());
+    for column in cascade.columns {
+        payload.put_u32_le(column as u32);
+    }
+    for value in cascade.referenced.into_iter().chain(new_key) {
+        payload.put_i64_le(value);
+    }
+}
+
+fn take_cascade(action: u8, rest: &mut &[u8]) -> Result<SnapshotMarker, FrameError> {
+    let is_last = take::<1>(rest)? != [0];
+    let columns = [take_u32(rest)? as usize, take_u32(rest)? as usize];
+    let referenced = [take_u64(rest)? as i64, take_u64(rest)? as i64];
+    let new_key = [take_u64(rest)? as i64, take_u64(rest)? as i64];
+    let action = match action {
+        CASCADE_DELETE => CascadeAction::Delete,
+        CASCADE_SET_NULL => CascadeAction::SetNull,
+        _ => CascadeAction::Set(new_key),
+    };
+    let cascade = RowCascade {
+        columns,
+        referenced,
+        action,
+    };
+    Ok(SnapshotMarker::Cascade { cascade, is_last })
 }
 
 fn take_signal(kind: u8, rest: &mut &[u8]) -> Result<Signal, FrameError> {
@@ -359,6 +398,7 @@ fn take_signal(kind: u8, rest: &mut &[u8]) -> Result<Signal, FrameError> {
             [SNAPSHOT_END] => SnapshotMarker::End,
             [TRUNCATE] => SnapshotMarker::Truncate,
             [DOUBTFUL_SNAPSHOT_END] => SnapshotMarker::DoubtfulEnd(take_u64(rest)?),
+            [action @ (CASCADE_DELETE | CASCADE_SET_NULL | CASCADE_SET)] => take_cascade(action, rest)?,
             [other] => return Err(FrameError::Damaged(format!("unknown snapshot marker {other}"))),
         }),
         END => Signal::End,
@@ -452,6 +492,14 @@ mod tests {
             Signal::Idle,
             Signal::Barrier(barrier),
             Signal::Marker(SnapshotMarker::Truncate),
+            Signal::Marker(SnapshotMarker::Cascade {
+                cascade: RowCascade {
+                    columns: [1, 2],
+                    referenced: [-3, 4],
+                    action: CascadeAction::Set([5, -6]),
+                },
+                is_last: true,
+            }),
             Signal::Marker(SnapshotMarker::DoubtfulEnd(7 << 40)),
             Signal::CaughtUp,
             Signal::End,

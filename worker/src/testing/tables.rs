@@ -17,6 +17,7 @@ use arrow::error::ArrowError;
 use arrow::record_batch::RecordBatch;
 use arrow::util::display::{ArrayFormatter, FormatOptions};
 use holdfast_common::CheckpointId;
+use holdfast_dataflow::cascade::{CascadeAction, RowCascade};
 use holdfast_dataflow::connector::*;
 use holdfast_dataflow::descriptor::{ConnectorDescriptor, LocationOption, OptionRole, SinkKind};
 use holdfast_dataflow::graph::{JobGraph, TableSpec};
@@ -172,8 +173,26 @@ fn parse_marker(row: &str) -> Option<SnapshotMarker> {
         "DOUBTFUL-1" => Some(SnapshotMarker::DoubtfulEnd(1)),
         "DOUBTFUL-2" => Some(SnapshotMarker::DoubtfulEnd(2)),
         "TRUNCATE" => Some(SnapshotMarker::Truncate),
-        _ => None,
+        _ => parse_cascade(row.strip_prefix("CASCADE ")?),
     }
+}
+
+/// Reads the index of a column, the parent's key, and `DELETE`, `NULL` or its new key.
+fn parse_cascade(text: &str) -> Option<SnapshotMarker> {
+    let mut words = text.split(' ');
+    let cascade = RowCascade {
+        columns: [words.next()?.parse().ok()?; 2],
+        referenced: [words.next()?.parse().ok()?; 2],
+        action: match words.next()? {
+            "DELETE" => CascadeAction::Delete,
+            "NULL" => CascadeAction::SetNull,
+            key => CascadeAction::Set([key.parse().ok()?; 2]),
+        },
+    };
+    Some(SnapshotMarker::Cascade {
+        cascade,
+        is_last: true,
+    })
 }
 
 fn parse(rows: &[String], schema: &SchemaRef) -> Result<RecordBatch, ArrowError> {

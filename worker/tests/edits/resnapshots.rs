@@ -152,6 +152,67 @@ fn results_equal_the_table_after_random_markers_and_failures() {
 }
 
 #[test]
+fn a_cascade_changes_the_rows_that_refer_to_its_parent() {
+    for seed in 0..6 {
+        let mut job = started(&script(NORMALIZE, "INSERT INTO log SELECT * FROM c"), seed);
+        output(&mut job, "c: 1 10 0, 2 10 0, 3 20 0, 4 30 0, 5 null 0");
+        for (input, expected) in [
+            (
+                "c: CASCADE 1 10 DELETE, +I 6 10 0",
+                "+I 6 10 0, -D 1 10 0, -D 2 10 0",
+            ),
+            ("c: CASCADE 1 99 DELETE", ""),
+            ("c: +U 3 30 0, CASCADE 1 20 DELETE", "+U 3 30 0, -U 3 20 0"),
+            (
+                "c: CASCADE 1 10 11, CASCADE 1 11 NULL",
+                "+U 6 11 0, +U 6 null 0, -U 6 10 0, -U 6 11 0",
+            ),
+            // Row 4 keeps its mark.
+            (
+                "c: BEGIN, +U 3 30 0, +U 5 null 0, +U 6 null 0, CASCADE 1 30 31, END",
+                "+U 3 31 0, -D 4 30 0, -U 3 30 0",
+            ),
+        ] {
+            assert_eq!(output(&mut job, input), expected, "seed {seed}: {input}");
+            if job.below(3) == 0 {
+                restart(&mut job);
+            }
+        }
+    }
+}
+
+#[test]
+fn a_cascade_needs_its_column_in_all_state_and_sinks() {
+    let jdbc =
+        "CREATE TABLE j (a BIGINT, k INT, b INT, PRIMARY KEY (k) NOT ENFORCED) WITH ('connector' = 'jdbc');";
+    let by_a = "INSERT INTO narrow_p SELECT a, SUM(k) FROM c GROUP BY a";
+    // Whether a deletion and an update through the column `a` are applied.
+    for (inserts, expected) in [
+        ("INSERT INTO j SELECT a, k, b FROM c", [true, true]),
+        ("INSERT INTO j SELECT a, k, a + b FROM c", [true, false]),
+        ("INSERT INTO j SELECT a + 1, k, b FROM c", [false, false]),
+        (by_a, [true, true]),
+        (
+            "INSERT INTO narrow_p SELECT b, SUM(k) FROM c GROUP BY b",
+            [false, false],
+        ),
+        (COPY, [false, false]),
+    ] {
+        let graph = TestHarness::new("", 0).plan(&script(jdbc, inserts)).unwrap();
+        let found = graph
+            .vertices
+            .iter()
+            .find_map(|vertex| graph.cascade_routes(vertex));
+        let carries = |is_update| {
+            found
+                .as_ref()
+                .is_some_and(|(routes, _)| routes.carry([1, 1], is_update))
+        };
+        assert_eq!([false, true].map(carries), expected, "{inserts}");
+    }
+}
+
+#[test]
 fn a_resnapshot_says_what_it_repairs() {
     for (inserts, note) in [
         (SUMS, "only the differences"),

@@ -13,6 +13,7 @@ pub use queue::{FlushQueue, Flusher, SinkRetries, WriteObstacle, WriteReport, re
 
 use arrow::record_batch::RecordBatch;
 use holdfast_common::CheckpointId;
+use holdfast_dataflow::cascade::SinkCascade;
 use holdfast_dataflow::connector::{
     Changelog, Committable, ConnectorError, RowKind, Sink, SinkContext, SinkPace, SinkProperties, SinkWriter,
 };
@@ -99,6 +100,17 @@ pub trait AsyncTable: std::fmt::Display + Send + Sync + 'static {
         Err(ConnectorError::definition(format!("{self} cannot be truncated")))
     }
 
+    /// See [`Sink::cascade`].
+    fn cascade(
+        &self,
+        _request: &SinkCascade,
+        _context: &TruncateContext,
+    ) -> Result<Vec<u64>, ConnectorError> {
+        Err(ConnectorError::definition(format!(
+            "{self} cannot apply a cascade"
+        )))
+    }
+
     /// The task of one subtask: makes a [`Flusher`] and passes it to [`FlushQueue::serve`]. An error fails the attempt.
     fn run(
         &self,
@@ -135,6 +147,10 @@ impl<T: AsyncTable> Sink for AsyncSink<T> {
 
     fn truncate(&self, written: &WrittenRows, context: &TruncateContext) -> Result<(), ConnectorError> {
         self.0.truncate(written, context)
+    }
+
+    fn cascade(&self, request: &SinkCascade, context: &TruncateContext) -> Result<Vec<u64>, ConnectorError> {
+        self.0.cascade(request, context)
     }
 
     fn commit(&self, _: CheckpointId, _: &[Committable]) -> Result<(), ConnectorError> {

@@ -16,11 +16,13 @@ use crate::state::retained::StateOwner;
 use crate::state::{RestoredState, StateBackend, StateError};
 use arrow::datatypes::SchemaRef;
 use holdfast_common::config::options::{CHECKPOINT_MIN_PAUSE, IDLE_TIMEOUT, WATERMARK_INTERVAL};
+use holdfast_common::features::CASCADE_MARKERS;
 use holdfast_common::inject;
 use holdfast_common::inject::bugs;
 use holdfast_common::keygroup::range_of;
 use holdfast_common::limits::HELD_CHANGES_INTERVAL;
 use holdfast_common::plan_rules::PlanRelease;
+use holdfast_dataflow::cascade::{CascadeTargets, SinkCascade};
 use holdfast_dataflow::compatibility::{OperatorMapping, StateHistory, StateMapping};
 use holdfast_dataflow::connector::{SinkContext, SourceContext, SourceReader, SplitState};
 use holdfast_dataflow::corrected_expressions::corrected_retraction_loss;
@@ -30,7 +32,7 @@ use holdfast_dataflow::loss::Loss;
 use holdfast_dataflow::operator::{OperatorSpec, SourceSpec};
 use holdfast_dataflow::outdated_state::{has_rounded_sums, rounded_sums_loss};
 use holdfast_dataflow::rejection::Rejections;
-use holdfast_dataflow::resnapshot::{SnapshotSupport, TruncateContext, WrittenRows};
+use holdfast_dataflow::resnapshot::{SnapshotSupport, TruncateContext, TruncatedSink, WrittenRows};
 use holdfast_dataflow::takeover::{MidInputStart, RequiredHistory, TakeoverRole};
 use holdfast_dataflow::warnings::Warnings;
 use std::collections::{BTreeMap, BTreeSet};
@@ -144,20 +146,35 @@ impl TaskBuilder<'_> {
         if let Some(interval) = commit_interval(self.deployment, &*self.env.registry)? {
             reader.pace_by_checkpoints(interval);
         }
+        let open = |sink: TruncatedSink<'_>| {
+            let context = TruncateContext {
+                job: self.deployment.job,
+                attempt: self.deployment.attempt,
+                lease: self.deployment.lease.clone(),
+                warnings: counters.warnings.clone(),
+                has_constant_key: sink.has_constant_key,
+            };
+            Ok::<_, EngineError>((self.env.registry.sink(sink.table)?, sink.columns, context))
+        };
+        if let Some((routes, sinks)) = self.deployment.graph.cascade_routes(vertex)
+            && (routes.state.is_empty() || self.deployment.feature_level >= CASCADE_MARKERS)
+        {
+            let sinks = sinks.into_iter().map(open).collect::<Result<Vec<_>, _>>()?;
+            let sink_routes = routes.sinks.clone();
+            let apply_to_sinks = Arc::new(move |request: &SinkCascade| {
+                let mut deleted = Vec::new();
+                for ((sink, _, context), route) in sinks.iter().zip(&sink_routes) {
+                    deleted = sink.cascade(&route.request(request)?, context)?;
+                }
+                Ok(deleted)
+            });
+            reader.apply_cascades_with(CascadeTargets {
+                routes,
+                apply_to_sinks,
+            });
+        }
         let truncated = self.deployment.graph.truncated_sinks(vertex).into_iter();
-        let sinks = truncated
-            .map(|sink| {
-                let checked = self.env.registry.sink(sink.table)?;
-                let context = TruncateContext {
-                    job: self.deployment.job,
-                    attempt: self.deployment.attempt,
-                    lease: self.deployment.lease.clone(),
-                    warnings: counters.warnings.clone(),
-                    has_constant_key: sink.has_constant_key,
-                };
-                Ok((checked, sink.columns, context))
-            })
-            .collect::<Result<Vec<_>, EngineError>>()?;
+        let sinks = truncated.map(open).collect::<Result<Vec<_>, _>>()?;
         if !sinks.is_empty() {
             reader.truncate_sinks_with(Arc::new(move |written: &WrittenRows| {
                 for (sink, columns, context) in &sinks {

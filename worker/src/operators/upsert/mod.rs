@@ -3,6 +3,7 @@
 //! from deletions.
 
 mod buffer;
+mod cascade;
 mod factory;
 mod materialize;
 mod normalize;
@@ -11,6 +12,7 @@ mod sweep;
 mod versions;
 
 pub(super) use buffer::UpsertBuffer;
+use cascade::StateCascades;
 use materialize::Materialize;
 use normalize::Normalize;
 use recall::Recall;
@@ -26,6 +28,7 @@ use crate::state::{KeyedState, StateError};
 use arrow::datatypes::SchemaRef;
 use arrow::record_batch::RecordBatch;
 use arrow::util::display::array_value_to_string;
+use holdfast_dataflow::resnapshot::SnapshotMarker;
 use holdfast_dataflow::rows::{RowBatch, RowKind};
 use holdfast_dataflow::warnings::Warnings;
 use std::collections::BTreeMap;
@@ -71,6 +74,7 @@ pub(super) struct ByKey<R> {
     /// [`holdfast_dataflow::compatibility::LaterMapping::is_filtered`].
     is_rewind_filtered: bool,
     pass: Option<MarkerPass>,
+    cascades: StateCascades,
     warnings: Arc<Warnings>,
 }
 
@@ -106,6 +110,7 @@ impl<R> ByKey<R> {
             backfill,
             is_rewind_filtered,
             pass: None,
+            cascades: StateCascades::default(),
             warnings: context.warnings,
         })
     }
@@ -133,6 +138,7 @@ impl<R: UpsertRule> Operator for ByKey<R> {
         out: &mut dyn Collector,
     ) -> Result<(), OperatorError> {
         self.keys.fill(&rows.batch, &self.state.key)?;
+        self.cascades.index(&rows, &self.keys)?;
         let slots = self.state.table.load(&self.keys)?;
         self.rule.apply(&mut self.state, &rows, &slots)?;
         self.state.table.end_batch()?;
@@ -145,7 +151,7 @@ impl<R: UpsertRule> Operator for ByKey<R> {
     }
 
     fn has_more(&self) -> bool {
-        self.pass.is_some() || self.backfill.is_due()
+        self.pass.is_some() || self.cascades.is_due() || self.backfill.is_due()
     }
 
     fn drain(&mut self, out: &mut dyn Collector) -> Result<(), OperatorError> {
@@ -160,6 +166,14 @@ impl<R: UpsertRule> Operator for ByKey<R> {
                 return Ok(());
             }
             return self.on_rows(0, deletions, out);
+        }
+        if self.cascades.is_due() {
+            self.cascades.collect(&mut self.state)?;
+            let collected = self.take_collected()?;
+            return match self.cascades.changes(&collected.batch)? {
+                Some(changes) => self.on_rows(0, changes, out),
+                None => Ok(()),
+            };
         }
         let KeyedRows {
             table,
@@ -193,8 +207,12 @@ impl<R: UpsertRule> Operator for ByKey<R> {
     }
 
     fn on_notice(&mut self, notice: TaskNotice<'_>) -> Result<(), OperatorError> {
-        if let TaskNotice::Marker(marker) = notice {
-            self.pass = Some(MarkerPass::new(marker, &mut self.state)?);
+        match notice {
+            TaskNotice::Marker(SnapshotMarker::Cascade { cascade, is_last }) => {
+                self.cascades.add(cascade, is_last, &mut self.state)?;
+            }
+            TaskNotice::Marker(marker) => self.pass = Some(MarkerPass::new(marker, &mut self.state)?),
+            _ => {}
         }
         Ok(())
     }

@@ -75,6 +75,7 @@ impl MarkerPass {
             match (self.marker, versions.is_stale()) {
                 (SnapshotMarker::Begin, false) => marked.push(key),
                 (SnapshotMarker::Begin, true)
+                | (SnapshotMarker::Cascade { .. }, _)
                 | (SnapshotMarker::End | SnapshotMarker::DoubtfulEnd(_), false) => {}
                 (SnapshotMarker::End | SnapshotMarker::DoubtfulEnd(_), true)
                 | (SnapshotMarker::Truncate, _) => {
