@@ -6,7 +6,7 @@
 use crate::core::database::CdcHost;
 use crate::core::error::CdcError;
 use crate::core::session::{CaptureSettings, capture};
-use crate::core::subscription::{CdcDelivery, CdcReaderStatus};
+use crate::core::subscription::{CdcDelivery, CdcReaderStatus, DELIVERIES_MAX};
 use crate::mysql::MySqlSource;
 use crate::options::LogAccess;
 use crate::position::{ChangeLogPosition, ServerSubscription};
@@ -14,6 +14,7 @@ use crate::postgres::{PostgresSource, SlotDropper};
 use holdfast_common::JobId;
 use holdfast_common::clock::SharedClock;
 use holdfast_common::limits::BATCH_ROWS;
+use holdfast_dataflow::cascade::{CascadeTargets, SinkCascade};
 use holdfast_dataflow::connector::{ConnectorError, SourceContext, Wake};
 use holdfast_dataflow::resnapshot::{TruncateSinks, WrittenRows};
 use holdfast_sql_client::SqlDialect;
@@ -23,8 +24,6 @@ use std::time::{Duration, Instant};
 use tokio::sync::mpsc;
 use tokio_util::task::AbortOnDropHandle;
 
-/// Batches that wait for a reader.
-const DELIVERIES_MAX: usize = 2;
 /// Each chunk costs round trips, so even a backpressured job gets this many rows at once.
 const BATCH_ROWS_MIN: usize = 256;
 
@@ -45,6 +44,8 @@ pub(super) struct CdcReaderLink {
     pub completed_checkpoints: AtomicU64,
     /// Set if the job's sinks can apply a `TRUNCATE`.
     pub truncate_sinks: OnceLock<TruncateSinks>,
+    /// Set if the job's state and sinks can apply cascades.
+    pub cascade_targets: OnceLock<CascadeTargets>,
     pub failure: OnceLock<CdcError>,
 }
 
@@ -117,6 +118,10 @@ impl CdcHub {
             let mut gathered = locked(&self.gathered).take().unwrap_or_default();
             // Those of a deployment that was cancelled.
             gathered.retain(|(outlet, _)| !outlet.deliveries.is_closed());
+            for (outlet, subscription) in &mut gathered {
+                let targets = outlet.link.cascade_targets.get();
+                subscription.cascade_routes = targets.map(|targets| targets.routes.clone());
+            }
             let (outlets, subscriptions) = gathered.into_iter().unzip();
             let host = HubHost {
                 outlets,
@@ -204,6 +209,17 @@ impl CdcHost<ChangeLogPosition> for HubHost {
     async fn truncate_sinks(&self, reader: usize, rows: WrittenRows) -> Result<(), ConnectorError> {
         let truncate = self.outlets[reader].link.truncate_sinks.get().cloned();
         let outcome = holdfast_runtime::blocking(move || truncate.map_or(Ok(()), |truncate| truncate(&rows)));
+        outcome
+            .await
+            .map_err(|error| ConnectorError::io(error.to_string()))?
+    }
+
+    async fn cascade_sinks(&self, reader: usize, request: SinkCascade) -> Result<Vec<u64>, ConnectorError> {
+        let Some(targets) = self.outlets[reader].link.cascade_targets.get() else {
+            return Ok(Vec::new());
+        };
+        let apply = targets.apply_to_sinks.clone();
+        let outcome = holdfast_runtime::blocking(move || apply(&request));
         outcome
             .await
             .map_err(|error| ConnectorError::io(error.to_string()))?

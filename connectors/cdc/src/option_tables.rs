@@ -71,8 +71,8 @@ pub(crate) const MYSQL: OptionTable = option_table! { "mysql-cdc":
     Used ["server-id"] = "Chosen per job",
         "The id with which the job appears as a replica. Of a range like `5400-5404`, the first is used.";
     Used ["server-time-zone"] = "The server's",
-        "The zone in which a `TIMESTAMP` column becomes a `TIMESTAMP` of the script. The job warns if no known zone \
-        has the server's offsets.";
+        "The zone in which a `TIMESTAMP` column becomes a `TIMESTAMP` of the script. By default the job asks the server \
+        for its [offsets](#time-zones).";
     Used ["scan.startup.mode"] = "`initial`", "Also `earliest-offset`, `specific-offset` and `timestamp`";
     Used ["scan.startup.timestamp-millis"], "For `timestamp`. The binlog counts whole seconds.";
     Used ["scan.startup.specific-offset.file", "scan.startup.specific-offset.pos"],

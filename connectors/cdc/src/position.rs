@@ -4,6 +4,7 @@ use crate::core::feed::TableFeed;
 use crate::core::position::{CdcPosition, LogPosition};
 use crate::core::shape::SourceTableName;
 use crate::core::subscription::CdcSubscription;
+use crate::core::table::CdcTable;
 use crate::mysql::cascades::CascadingKeys;
 use crate::mysql::gtid::GtidSet;
 use crate::mysql::layout::BinlogLayouts;
@@ -131,6 +132,13 @@ impl LogPosition for ChangeLogPosition {
         match self {
             Self::Wal(wal) => wal.lsn,
             Self::Binlog(_) => 0,
+        }
+    }
+
+    fn referring_columns(&self, table: &CdcTable) -> Vec<&str> {
+        match self {
+            Self::Wal(_) => Vec::new(),
+            Self::Binlog(binlog) => binlog.cascading_keys.referring_columns(table).collect(),
         }
     }
 }

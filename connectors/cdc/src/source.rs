@@ -8,13 +8,14 @@ use crate::position::ServerPosition;
 use crate::postgres::leftover;
 use holdfast_common::CheckpointId;
 use holdfast_common::clock::SharedClock;
+use holdfast_dataflow::cascade::{CascadeTargets, RowCascade};
 use holdfast_dataflow::compatibility::SourceEdits;
 use holdfast_dataflow::connector::{
     Changelog, ConnectorError, ServerLeftover, Source, SourceBatch, SourceContext, SourceLag, SourcePoll,
     SourceProperties, SourceReader, SplitState,
 };
 use holdfast_dataflow::graph::TableSpec;
-use holdfast_dataflow::resnapshot::{ResnapshotEffect, SnapshotSupport, TruncateSinks};
+use holdfast_dataflow::resnapshot::{ResnapshotEffect, SnapshotMarker, SnapshotSupport, TruncateSinks};
 use holdfast_sql_client::SqlDialect;
 use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
@@ -151,11 +152,19 @@ impl Source for CdcSource {
             link,
             deliveries,
             position,
+            cascades: None,
             created_ms: context.clock.now_ms(),
             clock: context.clock,
             checkpoints: CheckpointTrail::default(),
         }))
     }
+}
+
+/// A delivery's cascades for state, each of which is a marker.
+struct CascadeMarkers {
+    left: Vec<RowCascade>,
+    /// After the last one. A restart from before it repeats them all.
+    position: Option<ServerPosition>,
 }
 
 struct CdcReader {
@@ -170,6 +179,7 @@ struct CdcReader {
     deliveries: CdcDeliveries,
     /// After the emitted rows; `None` while there is none from which the table could continue.
     position: Option<ServerPosition>,
+    cascades: Option<CascadeMarkers>,
     checkpoints: CheckpointTrail,
 }
 
@@ -182,6 +192,16 @@ impl CdcReader {
 
     fn is_finished(&self) -> bool {
         self.table.startup == CdcStartup::SnapshotOnly && !self.is_reading_snapshot()
+    }
+
+    fn next_cascade(&mut self) -> Option<SnapshotMarker> {
+        let cascade = self.cascades.as_mut()?.left.pop()?;
+        let ended = self.cascades.take_if(|markers| markers.left.is_empty());
+        let is_last = ended.is_some();
+        if let Some(markers) = ended {
+            self.position = markers.position;
+        }
+        Some(SnapshotMarker::Cascade { cascade, is_last })
     }
 
     /// The text is the same for all tables of the hub, since any of them may be the first to fail.
@@ -200,11 +220,21 @@ impl SourceReader for CdcReader {
         self.link.batch_rows.store(max_rows, Relaxed);
         self.hub.start();
         while !self.is_finished() {
+            if let Some(marker) = self.next_cascade() {
+                return Ok(SourcePoll::Marker(marker));
+            }
             let delivery = match self.deliveries.try_recv() {
                 Ok(delivery) => delivery,
                 Err(TryRecvError::Empty) => return Ok(SourcePoll::Pending(FALLBACK_POLL_INTERVAL)),
                 Err(TryRecvError::Disconnected) => return Err(self.failure()),
             };
+            if let Some(batch) = delivery.cascades {
+                self.cascades = Some(CascadeMarkers {
+                    left: batch.cascades().collect(),
+                    position: delivery.position,
+                });
+                continue;
+            }
             self.position = delivery.position;
             self.link
                 .emitted_to_ms
@@ -233,6 +263,10 @@ impl SourceReader for CdcReader {
 
     fn truncate_sinks_with(&mut self, truncate: TruncateSinks) {
         self.link.truncate_sinks.get_or_init(|| truncate);
+    }
+
+    fn apply_cascades_with(&mut self, targets: CascadeTargets) {
+        self.link.cascade_targets.get_or_init(|| targets);
     }
 
     fn idle_time(&self, _split: usize) -> Option<Duration> {

@@ -1,12 +1,14 @@
-//! Decides what a database's catalog leaves in doubt, by comparing a table's number of rows with the job's.
+//! Decides what a database's catalog or log leaves in doubt, by comparing the table with the job's rows.
 //!
-//! The job's number is the snapshot's rows plus the log's insertions minus its deletions. Rows that came or went without the
-//! log leave a difference that no later change, `VACUUM` or `ANALYZE` removes.
+//! The job's number of rows is the snapshot's plus the log's insertions minus its deletions. Rows that came or went without the
+//! log leave a difference that no later change, `VACUUM` or `ANALYZE` removes. So an equal number rules out a change that can
+//! only add rows, or only remove them. Any other change needs a checksum (`checksum.rs`), or is a gap.
 
+use super::checksum::{RowChecksum, TableTag};
 use super::error::CdcResult;
 use super::feed::TableFeed;
 use super::gap::LogGap;
-use super::position::{LogPosition, SuspectedChange, SuspectedEffect};
+use super::position::{CdcCatalog, CdcPosition, LogPosition, SuspectedChange, SuspectedEffect};
 use super::shape::SourceTableName;
 
 /// The number of a table's rows after the transactions that `view` sees.
@@ -25,74 +27,135 @@ pub(crate) enum CountOutcome<V> {
 
 /// A table with suspected changes whose snapshot is complete.
 pub(super) fn next_table<L: LogPosition>(feed: &TableFeed<'_, L>) -> Option<SourceTableName> {
-    let mut names = feed.position.suspected.iter().map(|change| &change.table);
-    let is_read = |name: &&SourceTableName| !feed.is_ahead && !feed.position.snapshot.tables.contains(name);
-    names.find(is_read).cloned()
+    let position = &feed.position;
+    // A plain copy compares the keys of all its tables together.
+    let is_copying =
+        feed.table.is_plain_copy() && (position.resnapshot.is_some() || !position.snapshot.tables.is_empty());
+    let must_wait = |change: &SuspectedChange| {
+        feed.is_ahead
+            || position.snapshot.tables.contains(&change.table)
+            || is_copying && change.effect == SuspectedEffect::Any
+    };
+    let next = position.suspected.iter().find(|change| !must_wait(change));
+    next.map(|change| change.table.clone())
 }
 
-fn suspected_of<L: LogPosition>(feed: &TableFeed<'_, L>, name: &SourceTableName) -> Vec<SuspectedChange> {
-    let all = feed.position.suspected.iter();
-    all.filter(|change| change.table == *name).cloned().collect()
+/// The suspected changes of one table.
+pub(super) struct Suspicion {
+    table: SourceTableName,
+    changes: Vec<SuspectedChange>,
 }
 
-/// For suspected changes that no count decides.
-pub(super) fn leave_in_doubt<L: LogPosition>(
-    feed: &mut TableFeed<'_, L>,
-    name: &SourceTableName,
-    reason: &str,
-) {
-    let suspected = suspected_of(feed, name);
-    let how = alternatives(&suspected);
-    if !(are_additions(&suspected) && feed.repairs(name, LogGap::KeptKeys, &how)) {
-        feed.doubt(name, &how, reason);
+impl Suspicion {
+    pub(super) fn of<L: LogPosition>(feed: &TableFeed<'_, L>, name: &SourceTableName) -> Self {
+        let all = feed.position.suspected.iter();
+        Self {
+            table: name.clone(),
+            changes: all.filter(|change| change.table == *name).cloned().collect(),
+        }
     }
-}
 
-fn are_additions(suspected: &[SuspectedChange]) -> bool {
-    suspected
-        .iter()
-        .all(|change| change.effect == SuspectedEffect::Added)
-}
+    pub(super) fn has(&self, effect: SuspectedEffect) -> bool {
+        self.changes.iter().any(|change| change.effect == effect)
+    }
 
-/// Compares the job's number with `rows`, which the table with this id has at the log's position.
-pub(super) fn judge<L: LogPosition>(
-    feed: &mut TableFeed<'_, L>,
-    name: &SourceTableName,
-    id: u32,
-    rows: i64,
-) -> CdcResult<()> {
-    // What the log has raised since the count may have made up for a difference.
-    let suspected = suspected_of(feed, name);
-    let how = alternatives(&suspected);
-    let has = |effect| suspected.iter().any(|change| change.effect == effect);
-    let own = feed.position.row_counts.insert(id, rows);
-    if let Some(own) = own.filter(|own| *own != rows) {
-        let gap = match are_additions(&suspected) && rows > own {
+    fn only_adds(&self) -> bool {
+        !self.has(SuspectedEffect::Removed) && !self.has(SuspectedEffect::Any)
+    }
+
+    fn how(&self) -> String {
+        /// A table can have thousands of partitions.
+        const NAMED_MAX: usize = 5;
+        let named = self.changes.iter().take(NAMED_MAX);
+        let mut causes: Vec<_> = named.map(|change| change.how.as_str()).collect();
+        causes.extend((self.changes.len() > NAMED_MAX).then_some("had such a change of another partition"));
+        causes.dedup();
+        causes.join(", or ")
+    }
+
+    /// Nothing shows that the rows are the same, so the changes are a gap.
+    pub(super) fn presume<L: LogPosition>(&self, feed: &mut TableFeed<'_, L>, reason: &str) -> CdcResult<()> {
+        let gap = match self.only_adds() {
+            true if feed.awaits_resnapshot() => return Ok(()),
+            true => LogGap::KeptKeys,
+            false => LogGap::UnknownKeys,
+        };
+        let evidence = format!("cannot be compared ({reason}), so the job must assume that it ");
+        feed.diverge_by(&self.table, gap, &evidence, &self.how())
+    }
+
+    fn confirm_by_count<L: LogPosition>(
+        &self,
+        feed: &mut TableFeed<'_, L>,
+        rows: i64,
+        own: i64,
+    ) -> CdcResult<()> {
+        let gap = match self.only_adds() && rows > own {
             true => LogGap::KeptKeys,
             false => LogGap::RemovedRows,
         };
         let evidence = format!("has {rows} rows where the job has {own}, so it ");
-        return feed.diverge_by(name, gap, &evidence, &how);
+        feed.diverge_by(&self.table, gap, &evidence, &self.how())
     }
-    if has(SuspectedEffect::Added) && has(SuspectedEffect::Removed) {
-        let evidence = "may have got as many rows as it has lost: it ";
-        return feed.diverge_by(name, LogGap::UnknownKeys, evidence, &how);
-    }
-    if has(SuspectedEffect::Any) {
-        let reason = "its number of rows is right, and VACUUM FULL can leave the same traces";
-        feed.doubt(name, &how, reason);
-    }
-    Ok(())
-}
 
-fn alternatives(suspected: &[SuspectedChange]) -> String {
-    /// A table can have thousands of partitions.
-    const NAMED_MAX: usize = 5;
-    let mut causes: Vec<_> = suspected
-        .iter()
-        .take(NAMED_MAX)
-        .map(|change| change.how.as_str())
-        .collect();
-    causes.extend((suspected.len() > NAMED_MAX).then_some("had such a change of another partition"));
-    causes.join(", or ")
+    /// Compares the job's number with `rows`, which the table with this id has at the log's position.
+    pub(super) fn judge_count<L: LogPosition>(
+        &self,
+        feed: &mut TableFeed<'_, L>,
+        id: u32,
+        rows: i64,
+    ) -> CdcResult<()> {
+        let own = feed.position.row_counts.insert(id, rows);
+        if let Some(own) = own.filter(|own| *own != rows) {
+            return self.confirm_by_count(feed, rows, own);
+        }
+        if self.has(SuspectedEffect::Added) && self.has(SuspectedEffect::Removed) {
+            return feed.doubt(
+                &self.table,
+                "may have got as many rows as it has lost: it ",
+                self.how(),
+            );
+        }
+        if self.has(SuspectedEffect::Any) {
+            return feed.doubt(
+                &self.table,
+                "has as many rows as the job, which must still assume that it ",
+                self.how(),
+            );
+        }
+        Ok(())
+    }
+
+    /// Compares the job's checksum with that of the table at the log's position. Returns what the job's lacks.
+    pub(super) fn judge_checksum<L: LogPosition>(
+        &self,
+        feed: &mut TableFeed<'_, L>,
+        found: RowChecksum,
+    ) -> CdcResult<RowChecksum> {
+        let Some(own) = feed.position.checksums.as_ref().map(|sums| sums.of(&self.table)) else {
+            self.presume(feed, "the log lacks the old values of some rows")?;
+            return Ok(RowChecksum::default());
+        };
+        if found.rows != own.rows {
+            self.confirm_by_count(feed, found.rows, own.rows)?;
+        } else if found != own {
+            let evidence = "has other values than the job, so it ";
+            feed.diverge_by(&self.table, LogGap::UnknownKeys, evidence, &self.how())?;
+        }
+        let mut difference = found;
+        difference.add(own.negated());
+        Ok(difference)
+    }
+
+    /// Ends the suspicion in a position. The next comparison must not find an accepted `difference` again.
+    pub(super) fn settle<L: LogPosition>(&self, position: &mut CdcPosition<L>, difference: RowChecksum) {
+        position.suspected.retain(|change| change.table != self.table);
+        if let Some(checksums) = &mut position.checksums {
+            checksums.add(TableTag::of(&self.table), difference);
+        }
+        let id = position.catalog.table_id(&self.table);
+        if let Some(rows) = id.and_then(|id| position.row_counts.get_mut(&id)) {
+            *rows += difference.rows;
+        }
+    }
 }

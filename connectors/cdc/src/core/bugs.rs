@@ -21,6 +21,10 @@ pub(super) enum CdcBug {
     LookupBeforeVisible,
     GoneRowEmitted,
     LogReleasedEarly,
+    ComparisonIgnoresUnseen,
+    CascadeMissesRecentRows,
+    CascadeRepeatsOutOfOrder,
+    ChunkSurvivesCascade,
 }
 
 #[cfg(test)]

@@ -11,10 +11,11 @@ use super::error::CdcResult;
 use super::feed::missing_column;
 use super::log::SnapshotView;
 use super::rows::{ChangeRows, KeptRow, RowProjection};
-use super::shape::{ChunkKey, SourceColumn, TableShape, find_column};
+use super::shape::{ChunkKey, SourceColumn, TableShape, find_column, integer};
 use super::table::CdcTable;
+use super::zone::SourceZone;
+use holdfast_dataflow::cascade::{ForeignKeyColumns, ReferencedKey};
 use holdfast_dataflow::connector::RowKind;
-use holdfast_dataflow::zone::Zone;
 use holdfast_sql_client::TextRows;
 use std::collections::{BTreeSet, HashMap};
 use std::rc::Rc;
@@ -38,6 +39,25 @@ pub(super) struct WithheldRow<T> {
     pub kind: Option<RowKind>,
 }
 
+/// A cascade that the next chunk may not see. The log does not name the rows that it has changed.
+pub(super) struct ChunkCascade<T> {
+    /// Among those that the job reads.
+    pub columns: ForeignKeyColumns,
+    pub parents: BTreeSet<ReferencedKey>,
+    pub transaction: T,
+}
+
+impl<T> ChunkCascade<T> {
+    fn reaches<'v>(&self, value: impl Fn(usize) -> Option<&'v [u8]>) -> bool {
+        let [first, second] = self
+            .columns
+            .map(|column| i64::try_from(integer(value(column)?)?).ok());
+        first
+            .zip(second)
+            .is_some_and(|key| self.parents.contains(&[key.0, key.1]))
+    }
+}
+
 /// What the snapshot selects from a table.
 pub(super) struct ChunkQuery {
     pub shape: TableShape,
@@ -52,6 +72,8 @@ pub(super) struct ChunkCursor<T> {
     pub query: Rc<ChunkQuery>,
     /// The changes that the next chunk may not see, in the log's order. `None` until the log has caught up.
     pub withheld: Option<Vec<WithheldRow<T>>>,
+    /// The cascades since that time.
+    pub cascades: Vec<ChunkCascade<T>>,
     /// Transactions from before that time, which a chunk must see.
     pub must_see: Vec<T>,
     /// The number of rows that gives a chunk its intended size.
@@ -60,7 +82,7 @@ pub(super) struct ChunkCursor<T> {
 }
 
 impl<T> ChunkCursor<T> {
-    pub(super) fn new(table: &CdcTable, shape: TableShape, zone: Zone) -> CdcResult<Self> {
+    pub(super) fn new(table: &CdcTable, shape: TableShape, zone: &SourceZone) -> CdcResult<Self> {
         let key_names = || shape.key.iter().map(|column| column.name.as_str());
         let mut indexes = BTreeSet::new();
         for column in table.stored_columns().chain(key_names()) {
@@ -79,10 +101,21 @@ impl<T> ChunkCursor<T> {
         Ok(Self {
             query: Rc::new(query),
             withheld: None,
+            cascades: Vec::new(),
             must_see: Vec::new(),
             rows_max: FIRST_CHUNK_ROWS,
             retries: 0,
         })
+    }
+
+    /// Whether a cascade may have changed one of a chunk's rows, or a withheld one. Such a chunk is read again.
+    pub(super) fn is_reached(&self, chunk: &ChangeRows) -> bool {
+        let reaches = |cascade: &ChunkCascade<T>| {
+            let mut withheld = self.withheld.iter().flatten();
+            (0..chunk.kinds.len()).any(|row| cascade.reaches(|column| chunk.value(row, column)))
+                || withheld.any(|row| cascade.reaches(|column| row.values.values[column].as_deref()))
+        };
+        self.cascades.iter().any(reaches) && !CdcBug::ChunkSurvivesCascade.is_seeded()
     }
 
     /// Takes the withheld changes that a query of a table without a key does not see. `None` if that is not known.

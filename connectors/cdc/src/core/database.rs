@@ -9,6 +9,8 @@ use super::rows::RowImage;
 use super::shape::{ChunkKey, SourceColumn, SourceTableName, TableShape};
 use super::subscription::{CdcDelivery, CdcReaderStatus, CdcSubscription};
 use super::table::{CdcStartup, CdcTable};
+use super::zone::SourceZone;
+use holdfast_dataflow::cascade::SinkCascade;
 use holdfast_dataflow::connector::ConnectorError;
 use holdfast_dataflow::resnapshot::WrittenRows;
 use holdfast_dataflow::zone::Zone;
@@ -34,6 +36,9 @@ pub(crate) trait CdcHost<L: LogPosition> {
 
     /// Empties the sinks after a reader, if they have these rows.
     async fn truncate_sinks(&self, reader: usize, rows: WrittenRows) -> Result<(), ConnectorError>;
+
+    /// Applies cascades to the tables of the sinks after a reader. Returns the hashes of the keys that they have deleted.
+    async fn cascade_sinks(&self, reader: usize, request: SinkCascade) -> Result<Vec<u64>, ConnectorError>;
 }
 
 /// A connection for the transactions of [`CdcDatabase::begin_snapshot`].
@@ -68,8 +73,8 @@ pub(crate) trait CdcDatabase: LogKind + Sized {
     type Scan: CdcScan;
 
     /// The zone of a table that names none.
-    fn zone(&self) -> Zone {
-        Zone::UTC
+    fn zone(&self) -> SourceZone {
+        Zone::UTC.into()
     }
 
     async fn tables(&mut self, table: &CdcTable) -> CdcResult<Vec<SourceTableName>>;

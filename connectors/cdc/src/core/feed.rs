@@ -2,6 +2,7 @@
 //!
 //! The job reads the snapshot again wherever its rows go by key (`gap.rs`). Otherwise it blocks, or warns if the options say so.
 
+use super::checksum::TableChecksums;
 use super::error::{CdcError, CdcResult, START_AGAIN};
 use super::gap::LogGap;
 use super::position::{
@@ -10,7 +11,7 @@ use super::position::{
 use super::rows::ChangeRows;
 use super::shape::{SourceTableName, TableShape};
 use super::subscription::{CdcReaderStatus, CdcSubscription};
-use super::table::{CdcStartup, CdcTable};
+use super::table::{CdcColumn, CdcStartup, CdcTable};
 use holdfast_dataflow::connector::Changelog;
 use holdfast_dataflow::loss::Loss;
 use holdfast_dataflow::resnapshot::{KeyChecksum, ResnapshotEffect, WrittenRows};
@@ -34,6 +35,9 @@ pub(crate) struct TableFeed<'a, L: LogPosition> {
     pub is_ahead: bool,
     /// Whether a resnapshot has become necessary since the last flush.
     pub is_outdated: bool,
+    /// Whether its deliveries are discarded, because a suspected change may have made them wrong. The log is read on for the
+    /// comparison, and the next session continues from the last real delivery.
+    pub is_muted: bool,
     /// The matching tables as they were when the session or a resnapshot began.
     pub shapes: BTreeMap<SourceTableName, Rc<TableShape>>,
 }
@@ -63,6 +67,7 @@ impl<'a, L: LogPosition> TableFeed<'a, L> {
                 .is_some_and(|(start, own)| !start.includes(own)),
             position,
             is_outdated: false,
+            is_muted: false,
             shapes: BTreeMap::new(),
         };
         // Only a job that counts its rows from the first can empty a sink.
@@ -70,6 +75,12 @@ impl<'a, L: LogPosition> TableFeed<'a, L> {
             feed.position.row_count = Some(0);
         }
         feed.begin_key_sum();
+        let checksums = match feed.position.checksums.take() {
+            _ if !feed.table.keeps_checksums() || feed.position.resnapshot.is_some() => None,
+            _ if !feed.position.has_rows => Some(TableChecksums::new(&feed.table)),
+            stored => stored.filter(|checksums| checksums.suit(&feed.table)),
+        };
+        feed.position.checksums = checksums;
         feed
     }
 
@@ -141,11 +152,12 @@ impl<'a, L: LogPosition> TableFeed<'a, L> {
         let has_counted_all =
             self.table.startup == CdcStartup::Initial && self.table.skipped_operations.is_empty();
         let Some(mut expected) = self.position.rows_to_expect().filter(|_| has_counted_all) else {
-            return gap == LogGap::Suspected;
+            return false;
         };
+        let has_whole_key = |keys: &CdcKeySum| keys.columns.len() == self.table.key_columns().count();
         let is_comparable = match gap {
-            LogGap::KeptKeys | LogGap::Suspected => true,
-            LogGap::UnknownKeys => expected.keys.is_some() && self.table.hashes_whole_key(),
+            LogGap::KeptKeys => true,
+            LogGap::UnknownKeys => expected.keys.as_ref().is_some_and(has_whole_key),
             LogGap::RewrittenKeys => expected.keys.is_some(),
             LogGap::RemovedRows => false,
         };
@@ -270,13 +282,26 @@ impl<'a, L: LogPosition> TableFeed<'a, L> {
         Ok(())
     }
 
-    /// Reads the table again where that is possible, after what may have been routine maintenance. It never blocks.
-    pub(crate) fn doubt(&mut self, name: &SourceTableName, how: &str, reason: &str) {
-        if !self.repairs(name, LogGap::Suspected, how) {
-            self.warn("tables whose rows may differ from the job's", || {
-                format!("cannot rule out that {name} {how}: {reason}; {USE_STATE}")
-            });
+    /// For a change that may have been routine maintenance. It is a gap, unless the table still has the job's checksum.
+    pub(crate) fn doubt(&mut self, name: &SourceTableName, evidence: &str, how: String) -> CdcResult<()> {
+        if self.position.checksums.is_none() {
+            return self.diverge_by(name, LogGap::UnknownKeys, evidence, &how);
         }
+        self.suspect(name, SuspectedEffect::Any, how);
+        Ok(())
+    }
+
+    /// Whether the next change must wait for a comparison of checksums. During a snapshot it cannot, since that must end first.
+    pub(super) fn needs_muting(&self) -> bool {
+        let position = &self.position;
+        position
+            .suspected
+            .iter()
+            .any(|change| change.effect == SuspectedEffect::Any)
+            && position.checksums.is_some()
+            && position.snapshot.tables.is_empty()
+            && !self.is_muted
+            && !self.is_ahead
     }
 
     /// For a cause that lasts, so that no resnapshot ends it. The job continues by itself once the cause is gone.
@@ -299,7 +324,7 @@ impl<'a, L: LogPosition> TableFeed<'a, L> {
         let position = &mut self.position;
         let expected = position.expected_rows.take_if(|_| !position.repeats_resnapshot);
         let differing =
-            expected.filter(|rows| !rows.are_found(position.row_count, position.key_sum.as_ref()));
+            expected.filter(|rows| !rows.are_found(position.row_count, position.widest_key_sum()));
         if let Some(cause) = differing.and_then(|rows| rows.cause) {
             let message = format!(
                 "{cause}, and its keys are no longer those that the job has written; delete the rows from the sink that the \
@@ -340,23 +365,34 @@ impl<'a, L: LogPosition> TableFeed<'a, L> {
 
     /// Begins to sum the keys of the job's rows if it has none, and gives a sum of other columns up.
     pub(crate) fn begin_key_sum(&mut self) {
-        let table = &self.table;
-        let names = table
-            .hashed_columns()
-            .map(|(_, column)| table.schema.field(column.field).name().clone());
-        let columns = Arc::new(names.collect::<Vec<_>>());
-        if self.position.row_count != Some(0) {
-            self.position.key_sum.take_if(|keys| keys.columns != columns);
-            return;
+        let (table, position) = (&self.table, &mut self.position);
+        let name = |(_, column): (usize, &CdcColumn)| table.schema.field(column.field).name().clone();
+        let hashed: Vec<String> = table.hashed_columns().map(name).collect();
+        let mut whole: Vec<String> = table.key_columns().map(name).collect();
+        if whole == hashed {
+            whole.clear();
         }
-        let is_wanted = self.table.resnapshot == ResnapshotEffect::Overwrites && !columns.is_empty();
-        self.position.key_sum = is_wanted.then_some(CdcKeySum { columns, sum: 0 });
+        for (keys, columns) in [
+            (&mut position.key_sum, hashed),
+            (&mut position.whole_key_sum, whole),
+        ] {
+            let columns = Arc::new(columns);
+            if position.row_count == Some(0) {
+                let is_wanted = table.resnapshot == ResnapshotEffect::Overwrites && !columns.is_empty();
+                *keys = is_wanted.then_some(CdcKeySum { columns, sum: 0 });
+            } else {
+                keys.take_if(|keys| keys.columns != columns);
+            }
+        }
     }
 
-    /// Adds the key of a row to the sum, or subtracts it.
+    /// Adds the key of a row to the sums, or subtracts it.
     pub(crate) fn sum_key(&mut self, rows: &ChangeRows, row: usize, is_removed: bool) {
         if let Some(keys) = &mut self.position.key_sum {
-            keys.add(rows.key_hash(&self.table, row), is_removed);
+            keys.add(rows.key_hash(row, self.table.hashed_columns()), is_removed);
+        }
+        if let Some(keys) = &mut self.position.whole_key_sum {
+            keys.add(rows.key_hash(row, self.table.key_columns()), is_removed);
         }
     }
 
@@ -367,7 +403,28 @@ impl<'a, L: LogPosition> TableFeed<'a, L> {
         };
         expected.count += if is_removed { -1 } else { 1 };
         if let Some(keys) = &mut expected.keys {
-            keys.add(rows.key_hash(&self.table, row), is_removed);
+            let hash = match keys.columns.len() == self.table.key_columns().count() {
+                true => rows.key_hash(row, self.table.key_columns()),
+                false => rows.key_hash(row, self.table.hashed_columns()),
+            };
+            keys.add(hash, is_removed);
+        }
+    }
+
+    /// Subtracts the rows that a cascade has deleted, by the hashes of their keys. The numbers stay too high where those rows
+    /// are not known: a failed attempt has deleted them, or a resnapshot may have counted them. A comparison then fails.
+    pub(super) fn subtract_keys(&mut self, hashes: &[u64]) {
+        let position = &mut self.position;
+        let (count, keys) = match &mut position.expected_rows {
+            Some(expected) => (Some(&mut expected.count), expected.keys.as_mut()),
+            None if position.resnapshot.is_some() => return,
+            None => (position.row_count.as_mut(), position.key_sum.as_mut()),
+        };
+        if let Some(count) = count {
+            *count -= hashes.len() as i64;
+        }
+        if let Some(keys) = keys {
+            hashes.iter().for_each(|hash| keys.add(*hash, true));
         }
     }
 
@@ -391,6 +448,19 @@ impl<'a, L: LogPosition> TableFeed<'a, L> {
         self.position.row_counts.contains_key(&id).then_some(id)
     }
 
+    /// Whether sinks apply the table's cascades to their own rows.
+    pub(super) fn has_cascaded_sinks(&self) -> bool {
+        let routes = self.subscription.cascade_routes.as_ref();
+        routes.is_some_and(|routes| !routes.sinks.is_empty())
+    }
+
+    /// The columns through which cascades can reach the rows of such sinks.
+    pub(super) fn cascaded_columns(&self) -> Vec<&str> {
+        let log = self.position.log.as_ref().filter(|_| self.has_cascaded_sinks());
+        log.map(|log| log.referring_columns(&self.table))
+            .unwrap_or_default()
+    }
+
     pub(crate) fn may_truncate_sinks(&self) -> bool {
         self.table.resnapshot == ResnapshotEffect::Overwrites
             && self.table.skipped_operations.is_empty()
@@ -411,11 +481,15 @@ impl<'a, L: LogPosition> TableFeed<'a, L> {
             && self.position.tables.iter().all(|own| own == name)
             && self.position.snapshot.tables.is_empty()
             && self.resnapshot_phase().is_none()
+            && !self.is_muted
     }
 
     /// Counts from zero again after a `TRUNCATE`. Returns the rows that the sinks must delete, if any.
     pub(super) fn take_written_rows(&mut self) -> Option<WrittenRows> {
         self.position.row_counts.values_mut().for_each(|rows| *rows = 0);
+        if let Some(checksums) = &mut self.position.checksums {
+            *checksums = TableChecksums::new(&self.table);
+        }
         let counted = self.position.row_count.as_mut().map_or(0, std::mem::take);
         let count = u64::try_from(counted).unwrap_or_default();
         let fields = self.table.hashed_columns().map(|(_, column)| column.field);

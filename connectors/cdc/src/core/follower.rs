@@ -1,6 +1,7 @@
 //! Reads the log for all tables of a session, and delivers what it brings.
 
 use super::bugs::CdcBug;
+use super::cascade::CascadeRun;
 use super::database::{CdcDatabase, CdcHost, CdcScan};
 use super::error::{CdcError, CdcResult, START_AGAIN};
 use super::log::{ChangeLog, ChangeLogEvent, LogShortfall, LoggedTable, SnapshotView};
@@ -177,29 +178,21 @@ impl<'a, D: CdcDatabase, H: CdcHost<D::Position>> CdcFollower<'a, D, H> {
     /// Reads the log up to `end`, or else for a while.
     pub(super) async fn follow(&mut self, end: Option<&D::Position>) -> CdcResult<()> {
         let began = self.host.elapsed();
-        while let Some((log, opened_at)) = &mut self.log {
+        while let Some((log, _)) = &mut self.log {
             if self.is_at_boundary && end.is_some_and(|end| log.has_reached(end)) {
                 break;
             }
             match log.next_event()? {
                 ChangeLogEvent::Change(table) => {
                     self.is_at_boundary = false;
-                    let commit_ms: u64 = log.change().commit_ms.try_into().unwrap_or_default();
-                    if commit_ms > self.read_to_ms {
-                        // The server's clock may be ahead, and a client may be able to set any time.
-                        self.read_to_ms = commit_ms.min(match &self.probe {
-                            Some(end) if !log.has_reached(end) => self.probed_ms,
-                            _ => self.host.now_ms(),
-                        });
+                    let must_wait = |index: &usize| {
+                        let merger = &self.mergers[*index];
+                        merger.cascades.is_some() || merger.feed.needs_muting()
+                    };
+                    if table.readers.iter().any(must_wait) {
+                        Box::pin(self.prepare_change(&table)).await?;
                     }
-                    let mut is_full = false;
-                    for index in &table.readers {
-                        let merger = &mut self.mergers[*index];
-                        merger.on_change(&table, log.change(), || !log.has_reached(opened_at))?;
-                        is_full |= merger.is_full();
-                    }
-                    self.note_unflushed();
-                    if is_full {
+                    if self.take_change(&table)? {
                         self.flush().await?;
                     }
                 }
@@ -216,6 +209,18 @@ impl<'a, D: CdcDatabase, H: CdcHost<D::Position>> CdcFollower<'a, D, H> {
                         merger.on_unlogged(&name, &effect, &how, transaction)?;
                     }
                     self.flush_truncations(&name).await?;
+                }
+                ChangeLogEvent::Cascade(cascade) => {
+                    self.is_at_boundary = false;
+                    let transaction = log.change().transaction;
+                    for index in 0..self.mergers.len() {
+                        let run = CascadeRun {
+                            follower: self,
+                            index,
+                        };
+                        Box::pin(run.take(&cascade, transaction)).await?;
+                    }
+                    self.note_unflushed();
                 }
                 ChangeLogEvent::Described(table, relation) => {
                     self.is_at_boundary = false;
@@ -244,6 +249,41 @@ impl<'a, D: CdcDatabase, H: CdcHost<D::Position>> CdcFollower<'a, D, H> {
             }
         }
         Ok(())
+    }
+
+    /// Delivers what precedes a change of a table: its cascades, or the position from which the change is read again.
+    async fn prepare_change(&mut self, table: &LoggedTable) -> CdcResult<()> {
+        self.flush().await?;
+        for index in table.readers.iter().copied() {
+            if self.mergers[index].feed.needs_muting() {
+                self.deliver(index, true).await?;
+                self.mergers[index].feed.is_muted = true;
+            }
+        }
+        Ok(())
+    }
+
+    /// Gives the log's change to the table's readers. Returns whether one of them has a full batch.
+    fn take_change(&mut self, table: &Rc<LoggedTable>) -> CdcResult<bool> {
+        let Some((log, opened_at)) = &self.log else {
+            return Ok(false);
+        };
+        let commit_ms: u64 = log.change().commit_ms.try_into().unwrap_or_default();
+        if commit_ms > self.read_to_ms {
+            // The server's clock may be ahead, and a client may be able to set any time.
+            self.read_to_ms = commit_ms.min(match &self.probe {
+                Some(end) if !log.has_reached(end) => self.probed_ms,
+                _ => self.host.now_ms(),
+            });
+        }
+        let mut is_full = false;
+        for index in &table.readers {
+            let merger = &mut self.mergers[*index];
+            merger.on_change(table, log.change(), || !log.has_reached(opened_at))?;
+            is_full |= merger.is_full();
+        }
+        self.note_unflushed();
+        Ok(is_full)
     }
 
     async fn await_input(&mut self, is_urgent: bool) -> CdcResult<()> {
@@ -287,6 +327,16 @@ impl<'a, D: CdcDatabase, H: CdcHost<D::Position>> CdcFollower<'a, D, H> {
 
     /// Returns whether a newer position is left for a later call.
     async fn flush_table(&mut self, index: usize) -> CdcResult<bool> {
+        if self.mergers[index].cascades.is_some() {
+            Box::pin(
+                CascadeRun {
+                    follower: self,
+                    index,
+                }
+                .apply(),
+            )
+            .await?;
+        }
         let merger = &mut self.mergers[index];
         merger.settle_resnapshot();
         let Some((log, _)) = self.log.as_ref().filter(|_| !merger.feed.is_ahead) else {
@@ -304,9 +354,10 @@ impl<'a, D: CdcDatabase, H: CdcHost<D::Position>> CdcFollower<'a, D, H> {
         merger.complete_to_ms = self.read_to_ms.min(self.host.now_ms());
         let feed = &mut merger.feed;
         feed.reader = self.host.status(index);
+        feed.subscription.recent.expire(feed.reader);
         if merger.marker.is_none() && merger.pending.kinds.iter().all(Option::is_none) {
             merger.pending.take_batch(&feed.table)?;
-            if feed.reader.is_drained {
+            if feed.reader.is_drained && !feed.is_muted {
                 self.host.report_emitted(index, merger.complete_to_ms);
             }
             if feed.subscription.position.as_ref() == Some(&feed.position) {
@@ -323,11 +374,14 @@ impl<'a, D: CdcDatabase, H: CdcHost<D::Position>> CdcFollower<'a, D, H> {
     /// Sends a table's pending rows to its reader, and waits while that is backpressured.
     pub(super) async fn deliver(&mut self, index: usize, is_resumable: bool) -> CdcResult<()> {
         let merger = &mut self.mergers[index];
-        self.host
-            .deliver(index, merger.take_delivery(is_resumable)?)
-            .await;
+        let delivery = merger.take_delivery(is_resumable)?;
+        if !merger.feed.is_muted {
+            self.host.deliver(index, delivery).await;
+            merger.feed.subscription.recent.count_delivery();
+        }
         merger.delivered_at = self.host.elapsed();
         merger.feed.reader = self.host.status(index);
+        merger.feed.subscription.recent.expire(merger.feed.reader);
         Ok(())
     }
 
@@ -394,6 +448,7 @@ impl<'a, D: CdcDatabase, H: CdcHost<D::Position>> CdcFollower<'a, D, H> {
     /// A sink without state before it is emptied between two checkpoints, while the source emits nothing. The first shows that
     /// the earlier rows are written. Until the second, a restart comes back to the `TRUNCATE`, and finds no later row there.
     async fn flush_truncations(&mut self, name: &SourceTableName) -> CdcResult<()> {
+        let event = format!("{name} was emptied by TRUNCATE");
         let mut emptied = Vec::new();
         for index in 0..self.mergers.len() {
             let merger = &mut self.mergers[index];
@@ -401,13 +456,13 @@ impl<'a, D: CdcDatabase, H: CdcHost<D::Position>> CdcFollower<'a, D, H> {
             let Some(rows) = is_truncated.then(|| merger.feed.take_written_rows()).flatten() else {
                 continue;
             };
-            let (feed, count) = (&self.mergers[index].feed, rows.count);
-            if feed.subscription.has_delivered_rows {
-                self.await_checkpoint(index, name).await?;
+            if merger.feed.subscription.has_delivered_rows {
+                self.await_checkpoint(index, &event).await?;
             }
+            let (feed, count) = (&self.mergers[index].feed, rows.count);
             self.host.truncate_sinks(index, rows).await.map_err(|error| {
                 let cause = format!(
-                    "table '{}': {name} was emptied by TRUNCATE, and the sink cannot apply that: {error}",
+                    "table '{}': {event}, and the sink cannot apply that: {error}",
                     feed.table.name
                 );
                 match error.kind {
@@ -423,13 +478,13 @@ impl<'a, D: CdcDatabase, H: CdcHost<D::Position>> CdcFollower<'a, D, H> {
         }
         self.flush().await?;
         for index in emptied {
-            self.await_checkpoint(index, name).await?;
+            self.await_checkpoint(index, &event).await?;
         }
         Ok(())
     }
 
-    /// Waits until a completed checkpoint has all that was delivered to a reader.
-    async fn await_checkpoint(&self, index: usize, name: &SourceTableName) -> CdcResult<()> {
+    /// Waits until a completed checkpoint has all that was delivered to a reader. `event` is the reason, as a sentence.
+    pub(super) async fn await_checkpoint(&mut self, index: usize, event: &str) -> CdcResult<()> {
         // The first one to complete may have been taken before.
         for _ in (0..2).filter(|_| !CdcBug::TruncateWithoutCheckpoint.is_seeded()) {
             let deadline = self.host.elapsed() + CHECKPOINT_WAIT_MAX;
@@ -442,7 +497,7 @@ impl<'a, D: CdcDatabase, H: CdcHost<D::Position>> CdcFollower<'a, D, H> {
                 }
                 if self.host.elapsed() >= deadline {
                     return Err(CdcError::permanent(format!(
-                        "table '{}': {name} was emptied by TRUNCATE, which the sink applies between checkpoints, and none has \
+                        "table '{}': {event}, which the sink applies between checkpoints, and none has \
                          completed for {} min; check 'execution.checkpointing.interval' and `holdfast checkpoints`",
                         self.mergers[index].feed.table.name,
                         CHECKPOINT_WAIT_MAX.as_secs() / 60
@@ -451,6 +506,7 @@ impl<'a, D: CdcDatabase, H: CdcHost<D::Position>> CdcFollower<'a, D, H> {
                 self.host.sleep(CHECKPOINT_POLL_PAUSE).await;
             }
         }
+        self.mergers[index].feed.subscription.recent.clear();
         Ok(())
     }
 }

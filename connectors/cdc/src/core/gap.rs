@@ -11,8 +11,6 @@ use serde::{Deserialize, Serialize};
 pub(crate) enum LogGap {
     /// Rows were added, or values outside the key were changed.
     KeptKeys,
-    /// Routine maintenance leaves the same traces, so there may be no gap at all.
-    Suspected,
     /// Rows may have been removed.
     UnknownKeys,
     /// A column of the key was converted, so each row may have another key.

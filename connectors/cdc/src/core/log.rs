@@ -1,5 +1,6 @@
 //! A database's log as the core sees it: its events, its transactions, and which of them a query sees.
 
+use super::cascade::LoggedCascade;
 use super::error::{CdcError, CdcResult};
 use super::gap::LogGap;
 use super::position::LogPosition;
@@ -91,10 +92,8 @@ pub(crate) enum UnloggedEffect {
     AddedRows,
     /// It may have added, changed and removed any.
     ExchangedRows,
-    /// Another table took the name. The tool of an online schema change keeps the rows.
-    Replaced {
-        is_migration: bool,
-    },
+    /// Another table took the name, as in an online schema change.
+    Replaced,
     /// Of this column.
     ChangedValues(String),
     /// This column's values are the same, but are printed differently.
@@ -121,8 +120,7 @@ impl UnloggedEffect {
         match self {
             Self::Truncated | Self::RemovedRows | Self::CascadedDeletion => Some(LogGap::RemovedRows),
             Self::AddedRows => Some(LogGap::KeptKeys),
-            Self::Replaced { is_migration: true } => Some(LogGap::Suspected),
-            Self::Replaced { .. } | Self::ExchangedRows | Self::SideEffects => Some(LogGap::UnknownKeys),
+            Self::Replaced | Self::ExchangedRows | Self::SideEffects => Some(LogGap::UnknownKeys),
             Self::CascadedValues(column) if table.has_key_column(column) => Some(LogGap::RemovedRows),
             Self::CascadedValues(column) | Self::ChangedValues(column) => {
                 table.read_type(column).map(|_| table.gap_in(column))
@@ -141,6 +139,8 @@ pub(crate) enum ChangeLogEvent<R = Infallible> {
     Boundary,
     /// The text continues a sentence whose subject is the table.
     Unlogged(SourceTableName, UnloggedEffect, String),
+    /// Changes of parents whose keys are known. Otherwise a cascade is [`Self::Unlogged`].
+    Cascade(Box<LoggedCascade>),
     /// From a log without DDL: the table of the next change, if that is its first in the session or after DDL.
     Described(Rc<LoggedTable>, Box<R>),
     /// The log has changes of this table that cannot be read.

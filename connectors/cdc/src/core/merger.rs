@@ -8,7 +8,10 @@
 
 use super::audit::CountedRows;
 use super::bugs::CdcBug;
+use super::cascade::PendingCascades;
+use super::checksum::contributions;
 use super::chunk::{ChunkCursor, KeyedHalf, TableChunk, WithheldRow};
+use super::comparison::UnseenChanges;
 use super::error::{CdcError, CdcResult, START_AGAIN};
 use super::feed::TableFeed;
 use super::gap::LogGap;
@@ -17,14 +20,17 @@ use super::log::{
     UnloggedEffect,
 };
 use super::lookup::{DeferredChange, lookup_key};
-use super::position::{CdcSnapshotProgress, ResnapshotPhase};
+use super::position::{CdcSnapshotProgress, ResnapshotPhase, SuspectedEffect};
+use super::recent::{RecentBatch, RecentEvent};
 use super::route::TableRoute;
 use super::rows::ChangeRows;
 use super::shape::{ChunkKey, SourceTableName, TableShape, find_column};
 use super::subscription::CdcDelivery;
+use super::zone::SourceZone;
+use arrow::record_batch::RecordBatch;
+use holdfast_dataflow::cascade::CascadeBatch;
 use holdfast_dataflow::connector::RowKind;
 use holdfast_dataflow::resnapshot::{ResnapshotEffect, SnapshotMarker};
-use holdfast_dataflow::zone::Zone;
 use std::collections::{HashMap, VecDeque};
 use std::rc::Rc;
 use std::sync::Arc;
@@ -50,9 +56,14 @@ pub(super) struct UndecidedRow<T> {
 
 pub(super) struct TableMerger<'a, K: LogKind> {
     pub feed: TableFeed<'a, K::Position>,
-    zone: Zone,
+    pub zone: SourceZone,
     /// The table's changes since the last boundary.
     rows_seen: u64,
+    /// Likewise, the parents whose changes have cascaded into it.
+    cascades_seen: u64,
+    pub cascades: Option<PendingCascades>,
+    /// Those that the next delivery has for state.
+    pub state_cascades: Option<CascadeBatch>,
     pub pending: ChangeRows,
     pub undecided: Vec<UndecidedRow<K::Transaction>>,
     /// Changes that wait for values from the table.
@@ -64,6 +75,8 @@ pub(super) struct TableMerger<'a, K: LogKind> {
     pub dropped: VecDeque<K::Transaction>,
     /// During an audit: a table's id, and the database's count plus the changes that it has not seen.
     pub audit: Option<(u32, CountedRows<K::View>)>,
+    /// While a checksum is read.
+    pub unseen: Option<UnseenChanges<K::View>>,
     routes: HashMap<SourceTableName, Rc<TableRoute>>,
     last_route: Option<Rc<TableRoute>>,
     /// When the last delivery was handed over, in the host's elapsed time.
@@ -73,10 +86,13 @@ pub(super) struct TableMerger<'a, K: LogKind> {
 }
 
 impl<'a, K: LogKind> TableMerger<'a, K> {
-    pub(super) fn new(feed: TableFeed<'a, K::Position>, server_zone: Zone) -> Self {
+    pub(super) fn new(feed: TableFeed<'a, K::Position>, server_zone: SourceZone) -> Self {
         Self {
-            zone: feed.table.zone.unwrap_or(server_zone),
+            zone: feed.table.zone.map_or(server_zone, SourceZone::from),
             rows_seen: 0,
+            cascades_seen: 0,
+            cascades: None,
+            state_cascades: None,
             pending: ChangeRows::new(&feed.table),
             undecided: Vec::new(),
             deferred: Vec::new(),
@@ -84,6 +100,7 @@ impl<'a, K: LogKind> TableMerger<'a, K> {
             cursor: None,
             dropped: VecDeque::new(),
             audit: None,
+            unseen: None,
             routes: HashMap::new(),
             last_route: None,
             delivered_at: Duration::ZERO,
@@ -102,6 +119,7 @@ impl<'a, K: LogKind> TableMerger<'a, K> {
     /// rows to see their deletions, so the snapshot waits until a checkpoint has the start position.
     pub(super) fn wants_chunk(&self, elapsed: Duration) -> bool {
         self.cursor.is_some()
+            && !self.feed.is_muted
             && (!self.feed.deletes_by_key()
                 || self.feed.subscription.is_restored
                 || self.feed.reader.completed_checkpoints > 0
@@ -115,8 +133,13 @@ impl<'a, K: LogKind> TableMerger<'a, K> {
         feed.subscription.is_restored && feed.deletes_by_key() && !CdcBug::RetractionsNotForwarded.is_seeded()
     }
 
-    fn note_dropped(&mut self, transaction: K::Transaction) {
-        let may_scan = self.cursor.is_some() || self.feed.table.resnapshot != ResnapshotEffect::Duplicates;
+    /// Whether a resnapshot or the reading of a checksum may begin at any time. Its query must see all that was emitted.
+    fn may_scan_again(&self) -> bool {
+        self.feed.table.resnapshot != ResnapshotEffect::Duplicates || self.feed.position.checksums.is_some()
+    }
+
+    pub(super) fn note_dropped(&mut self, transaction: K::Transaction) {
+        let may_scan = self.cursor.is_some() || self.may_scan_again();
         if may_scan && self.dropped.back() != Some(&transaction) && !CdcBug::ChunkIgnoresDropped.is_seeded() {
             if self.dropped.len() == UNSEEN_TRANSACTIONS_MAX {
                 self.dropped.pop_front();
@@ -130,17 +153,45 @@ impl<'a, K: LogKind> TableMerger<'a, K> {
         let is_ahead = self.feed.is_ahead && !CdcBug::TableAheadRepeats.is_seeded();
         self.rows_seen += u64::from(!is_ahead);
         let is_new = !is_ahead && self.rows_seen > self.feed.position.rows_skipped;
-        // A resnapshot may begin at any time, and must not overwrite what was emitted with older rows.
-        if !is_new || self.feed.table.resnapshot != ResnapshotEffect::Duplicates {
+        if !is_new || self.may_scan_again() {
             self.note_dropped(transaction);
         }
         is_new
     }
 
+    pub(super) fn count_cascades(&mut self, count: u64) {
+        if !self.feed.is_ahead {
+            self.cascades_seen += count;
+        }
+    }
+
+    /// Whether the transaction's cascade after this many others is after the position.
+    fn is_cascade_new(&self, earlier: u64) -> bool {
+        let position = &self.feed.position;
+        !self.feed.is_ahead && self.rows_seen >= position.rows_skipped && earlier >= position.cascades_skipped
+    }
+
+    pub(super) fn is_next_cascade_new(&self) -> bool {
+        self.is_cascade_new(self.cascades_seen)
+    }
+
+    pub(super) fn is_last_cascade_new(&self) -> bool {
+        self.is_cascade_new(self.cascades_seen.saturating_sub(1))
+    }
+
+    /// Makes the next chunk see the withheld changes itself.
+    pub(super) fn forget_withheld(&mut self) {
+        let withheld = self.cursor.as_mut().and_then(|cursor| cursor.withheld.take());
+        for row in withheld.into_iter().flatten() {
+            self.note_dropped(row.half.transaction);
+        }
+    }
+
     pub(super) fn on_boundary(&mut self, log: &impl ChangeLog<K>) {
         let position = &mut self.feed.position;
-        if std::mem::take(&mut self.rows_seen) > 0 {
+        if std::mem::take(&mut self.rows_seen) + std::mem::take(&mut self.cascades_seen) > 0 {
             position.rows_skipped = 0;
+            position.cascades_skipped = 0;
         }
         if !self.feed.is_ahead {
             position.losses.end_transaction();
@@ -164,7 +215,7 @@ impl<'a, K: LogKind> TableMerger<'a, K> {
         let route = Rc::new(TableRoute::new(
             &mut self.feed,
             logged,
-            self.zone,
+            &self.zone,
             is_replaying(),
         )?);
         self.routes.insert(logged.name.clone(), route.clone());
@@ -182,6 +233,9 @@ impl<'a, K: LogKind> TableMerger<'a, K> {
         }
         let route = self.route(logged, is_replaying)?;
         self.expect_change(&route, change);
+        if let Some(unseen) = &mut self.unseen {
+            unseen.note(&route, change);
+        }
         let table = &self.feed.table;
         // Until a requested resnapshot begins, only state gets new rows, and only those of new keys.
         let is_emitted = |_: &ChunkKey| {
@@ -240,6 +294,18 @@ impl<'a, K: LogKind> TableMerger<'a, K> {
             if after_kind == Some(RowKind::Insert) && table.resnapshot == ResnapshotEffect::Differences {
                 push(&mut self.pending, &change.after, after_kind);
             }
+            // A cascade finds a sink's rows by the parents to which they refer.
+            let has_other_parent = |name: &str| {
+                find_column(&logged.columns, name)
+                    .is_some_and(|at| change.before.value(at) != change.after.value(at))
+            };
+            if after_kind == Some(RowKind::UpdateAfter)
+                && self.feed.cascaded_columns().into_iter().any(has_other_parent)
+                && route.projection.missing.is_empty()
+            {
+                route.check_values::<K>(table, &change.after)?;
+                push(&mut self.pending, &change.after, after_kind);
+            }
             return Ok(());
         }
         let after = (change.operation != RowOperation::Delete).then_some(&change.after);
@@ -257,6 +323,9 @@ impl<'a, K: LogKind> TableMerger<'a, K> {
         }
         if let Some(after) = after {
             route.check_values::<K>(table, after)?;
+        }
+        if before.is_some() && change.before_image != BeforeImage::Complete {
+            self.feed.position.checksums = None;
         }
         let waiting = &self.feed.position.snapshot.tables;
         let place_in_snapshot = waiting.iter().position(|name| *name == logged.name);
@@ -300,7 +369,8 @@ impl<'a, K: LogKind> TableMerger<'a, K> {
                 _ if resnapshot.is_some() => _ = push(&mut self.pending, image, kind),
                 _ => {
                     if is_before && self.forwards_retractions() {
-                        push(&mut self.pending, image, Some(RowKind::Delete));
+                        let row = push(&mut self.pending, image, Some(RowKind::Delete));
+                        self.pending.tables[row] = None;
                     }
                     self.note_dropped(change.transaction);
                 }
@@ -323,7 +393,7 @@ impl<'a, K: LogKind> TableMerger<'a, K> {
             return Ok(());
         };
         // The next session may know other foreign keys and triggers, so their effects do not count as changes.
-        let is_new = match effect.is_routine() || matches!(effect, Replaced { .. }) {
+        let is_new = match effect.is_routine() || *effect == Replaced {
             true => !self.feed.is_ahead && self.rows_seen >= self.feed.position.rows_skipped,
             false => self.is_new(transaction),
         };
@@ -362,9 +432,8 @@ impl<'a, K: LogKind> TableMerger<'a, K> {
                 Ok(())
             }
             _ if needs_rows && !self.feed.position.has_rows => Ok(()),
-            _ if gap == LogGap::Suspected => {
-                self.feed
-                    .doubt(name, how, "the job takes the tool to have kept the rows");
+            Replaced if self.feed.position.checksums.is_some() => {
+                self.feed.suspect(name, SuspectedEffect::Any, how.to_owned());
                 Ok(())
             }
             _ => self.bridge_gap(name, gap, how, is_deferred),
@@ -424,6 +493,7 @@ impl<'a, K: LogKind> TableMerger<'a, K> {
                 }
                 None => self.note_dropped(half.transaction),
             }
+            self.pending.tables[row].take_if(|_| !is_passed);
         }
         self.feed.count_snapshot_rows(added);
     }
@@ -434,6 +504,7 @@ impl<'a, K: LogKind> TableMerger<'a, K> {
         position.log = Some(boundary);
         if !CdcBug::TransactionRepeated.is_seeded() {
             position.rows_skipped = position.rows_skipped.max(self.rows_seen);
+            position.cascades_skipped = position.cascades_skipped.max(self.cascades_seen);
         }
     }
 
@@ -454,7 +525,8 @@ impl<'a, K: LogKind> TableMerger<'a, K> {
                 kind.take_if(|kind| *kind != RowKind::Delete);
             }
         }
-        let rows = self.pending.take_batch(&feed.table)?;
+        let rows = self.take_rows()?;
+        let feed = &mut self.feed;
         debug_assert!(
             rows.is_none() || self.marker.is_none(),
             "a marker follows a flush"
@@ -462,14 +534,46 @@ impl<'a, K: LogKind> TableMerger<'a, K> {
         feed.position.has_rows |= rows.is_some();
         feed.subscription.has_delivered_rows |= rows.is_some();
         let position = is_resumable.then(|| feed.position.clone());
-        feed.subscription.position.clone_from(&position);
+        if !feed.is_muted {
+            feed.subscription.position.clone_from(&position);
+        }
         feed.subscription.is_resumable = is_resumable || CdcBug::ResumesWithoutPosition.is_seeded();
         Ok(CdcDelivery {
             rows,
             marker: self.marker.take(),
+            cascades: self.state_cascades.take(),
             position,
             complete_to_ms: self.complete_to_ms,
         })
+    }
+
+    /// Takes the pending rows, and adds them to the checksums or to the recent rows.
+    fn take_rows(&mut self) -> CdcResult<Option<(RecordBatch, Vec<RowKind>)>> {
+        let (feed, pending) = (&mut self.feed, &mut self.pending);
+        let mut tables = Vec::new();
+        if feed.position.checksums.is_some() {
+            tables.extend(pending.emitted().map(|row| pending.tables[row]));
+        }
+        let key_hash = |row| pending.key_hash(row, feed.table.hashed_columns());
+        let key_hashes =
+            (!feed.cascaded_columns().is_empty()).then(|| pending.emitted().map(key_hash).collect());
+        let Some((rows, kinds)) = pending.take_batch(&feed.table)? else {
+            return Ok(None);
+        };
+        if let Some(checksums) = &mut feed.position.checksums {
+            for (table, row) in tables.into_iter().zip(contributions(&feed.table, &rows, &kinds)) {
+                if let Some(table) = table {
+                    checksums.add(table, row);
+                }
+            }
+        }
+        feed.subscription.recent.push(match key_hashes {
+            Some(hashes) => {
+                RecentEvent::Rows(RecentBatch::new(&feed.table, rows.clone(), kinds.clone(), hashes))
+            }
+            None => RecentEvent::Forgotten,
+        });
+        Ok(Some((rows, kinds)))
     }
 
     /// Puts a resnapshot that has become necessary into the position.
@@ -514,7 +618,7 @@ impl<'a, K: LogKind> TableMerger<'a, K> {
             shape.set_directions(&[]);
         }
         self.feed.note_table(name);
-        self.cursor = Some(ChunkCursor::new(&self.feed.table, shape, self.zone)?);
+        self.cursor = Some(ChunkCursor::new(&self.feed.table, shape, &self.zone)?);
         Ok(())
     }
 

@@ -9,7 +9,10 @@
 
 pub(crate) mod audit;
 mod bugs;
+pub(crate) mod cascade;
+mod checksum;
 mod chunk;
+mod comparison;
 pub(crate) mod database;
 pub(crate) mod error;
 pub(crate) mod feed;
@@ -19,6 +22,7 @@ pub(crate) mod log;
 mod lookup;
 mod merger;
 pub(crate) mod position;
+mod recent;
 mod route;
 pub(crate) mod rows;
 pub(crate) mod session;
@@ -28,3 +32,4 @@ pub(crate) mod subscription;
 pub(crate) mod table;
 #[cfg(test)]
 mod tests;
+pub(crate) mod zone;

@@ -1,7 +1,9 @@
 //! What a checkpoint stores of a table.
 
+use super::checksum::TableChecksums;
 use super::gap::{ExpectedSnapshot, PassedLosses};
 use super::shape::{ChunkKey, ChunkKeySorting, SourceTableName};
+use super::table::CdcTable;
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, BTreeSet};
@@ -19,6 +21,11 @@ pub(crate) trait LogPosition: Clone + PartialEq + Serialize {
 
     /// The offset from which the server must keep its log to continue here; 0 if the server is not told.
     fn retention_offset(&self) -> u64;
+
+    /// The columns of a script's table through which cascades can reach its rows without being logged.
+    fn referring_columns(&self, _table: &CdcTable) -> Vec<&str> {
+        Vec::new()
+    }
 }
 
 /// What a database whose log has no DDL remembers of its catalog.
@@ -70,7 +77,7 @@ pub(crate) enum SuspectedEffect {
     Added,
     #[serde(rename = "removed")]
     Removed,
-    /// Also updates, which no count shows.
+    /// Also updates, which only a checksum shows.
     #[serde(rename = "any")]
     Any,
 }
@@ -90,6 +97,9 @@ pub(crate) struct CdcPosition<L: LogPosition> {
     pub log: Option<L>,
     /// The table's changes in the next transaction that are done: a transaction may span checkpoints.
     pub rows_skipped: u64,
+    /// As many of its cascades are done. Release 0.5.0 does not see them, so they are not among those changes.
+    #[serde(default, skip_serializing_if = "is_zero")]
+    pub cascades_skipped: u64,
     pub snapshot: CdcSnapshotProgress,
     /// The order in which the snapshot's last key is the last. Release 0.3.0 stored none, and its chunks ascend.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
@@ -111,6 +121,15 @@ pub(crate) struct CdcPosition<L: LogPosition> {
     /// Of the same rows, if the job has summed them from the first. Releases before 0.5.0 stored none.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub key_sum: Option<CdcKeySum>,
+    /// Of all columns of the key, if that sum covers only some of them. No sink can compare it, but a resnapshot can.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub whole_key_sum: Option<CdcKeySum>,
+    /// Whether the sinks had no more rows than the job at its first cascade.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub owns_sinks: bool,
+    /// Of all values of the job's rows, if it has summed them from the first ([`CdcTable::keeps_checksums`]).
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub checksums: Option<TableChecksums>,
     /// The database's tables from which the job may have rows. Empty unless it can take a resnapshot.
     #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
     pub tables: Arc<BTreeSet<SourceTableName>>,
@@ -126,12 +145,17 @@ pub(crate) struct CdcPosition<L: LogPosition> {
     pub has_rows: bool,
 }
 
+fn is_zero(count: &u64) -> bool {
+    *count == 0
+}
+
 impl<L: LogPosition> CdcPosition<L> {
     /// Before any row, and without a snapshot.
     pub(crate) fn at(log: Option<L>) -> Self {
         Self {
             log,
             rows_skipped: 0,
+            cascades_skipped: 0,
             snapshot: CdcSnapshotProgress::default(),
             key_order: Vec::new(),
             resnapshot: None,
@@ -140,6 +164,9 @@ impl<L: LogPosition> CdcPosition<L> {
             losses: PassedLosses::default(),
             row_count: None,
             key_sum: None,
+            whole_key_sum: None,
+            owns_sinks: false,
+            checksums: None,
             tables: Arc::default(),
             catalog: L::Catalog::default(),
             row_counts: BTreeMap::new(),
@@ -171,6 +198,11 @@ impl<L: LogPosition> CdcPosition<L> {
         self.expected_rows.as_ref().is_some_and(|rows| rows.is_dry_run)
     }
 
+    /// The sum of the job's keys that covers the most columns.
+    pub(super) fn widest_key_sum(&self) -> Option<&CdcKeySum> {
+        self.whole_key_sum.as_ref().or(self.key_sum.as_ref())
+    }
+
     /// What a resnapshot must find that is under way, or is requested now.
     pub(super) fn rows_to_expect(&self) -> Option<ExpectedSnapshot> {
         if self.resnapshot.is_some() || self.expected_rows.is_some() || !self.snapshot.tables.is_empty() {
@@ -178,7 +210,7 @@ impl<L: LogPosition> CdcPosition<L> {
         }
         Some(ExpectedSnapshot {
             count: self.row_count?,
-            keys: self.key_sum.clone(),
+            keys: self.widest_key_sum().cloned(),
             cause: None,
             is_dry_run: false,
         })
@@ -188,6 +220,7 @@ impl<L: LogPosition> CdcPosition<L> {
     pub(crate) fn request_resnapshot(&mut self) {
         self.expected_rows = self.rows_to_expect();
         self.repeats_resnapshot = false;
+        self.checksums = None;
         self.resnapshot = Some(ResnapshotPhase::Requested);
         self.snapshot = CdcSnapshotProgress::default();
         self.key_order.clear();

@@ -7,8 +7,8 @@ use super::position::{CdcCatalog, LogPosition};
 use super::rows::{ImageCell, RowImage, RowProjection};
 use super::shape::find_column;
 use super::table::CdcTable;
+use super::zone::SourceZone;
 use holdfast_dataflow::connector::{Changelog, RowKind};
-use holdfast_dataflow::zone::Zone;
 use std::rc::Rc;
 
 pub(super) struct TableRoute {
@@ -24,7 +24,7 @@ impl TableRoute {
     pub(super) fn new<L: LogPosition>(
         feed: &mut TableFeed<'_, L>,
         logged: &Rc<LoggedTable>,
-        zone: Zone,
+        zone: &SourceZone,
         is_replaying: bool,
     ) -> CdcResult<Self> {
         let name = &logged.name;

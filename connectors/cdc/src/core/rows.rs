@@ -1,15 +1,16 @@
 //! From a row of the database to a batch. The snapshot and the log both give a value as the text that a query returns, so
 //! that a retraction equals the row that it retracts. Pure.
 
+use super::checksum::TableTag;
 use super::error::{CdcError, CdcResult};
 use super::shape::{SourceColumn, SourceTableName, SourceValueKind, find_column};
-use super::table::{CdcColumnSource, CdcTable};
+use super::table::{CdcColumn, CdcColumnSource, CdcTable};
+use super::zone::SourceZone;
 use arrow::array::{Array, ArrayRef, make_array, new_null_array};
 use arrow::datatypes::{DataType, Field, TimeUnit};
 use arrow::record_batch::{RecordBatch, RecordBatchOptions};
 use holdfast_dataflow::connector::RowKind;
 use holdfast_dataflow::text::time::{self, Separator};
-use holdfast_dataflow::zone::Zone;
 use holdfast_jdbc::{array, decode, key_hash};
 use holdfast_sql_client::TextRows;
 use std::io::Write;
@@ -74,12 +75,15 @@ enum TextConversion {
 #[derive(Clone, Copy)]
 enum ZoneShift {
     None,
-    ToLocal(Zone),
-    ToUtc(Zone),
+    ToLocal,
+    ToUtc,
 }
 
+/// A time at which the zone's offset is not known.
+struct UnknownOffset;
+
 impl TextConversion {
-    fn of(stored: SourceValueKind, declared: &Field, zone: Zone) -> Option<Self> {
+    fn of(stored: SourceValueKind, declared: &Field, zone: &SourceZone) -> Option<Self> {
         let time = |shift| Self::Time {
             is_nullable: declared.is_nullable(),
             shift: if zone.is_utc() { ZoneShift::None } else { shift },
@@ -92,16 +96,21 @@ impl TextConversion {
             (SourceValueKind::Double, _) => Self::Double,
             (SourceValueKind::Bits, _) => Self::Bits,
             (SourceValueKind::Set, DataType::List(_)) => Self::SetToArray,
-            (SourceValueKind::DateTime, DataType::Timestamp(_, Some(_))) => time(ZoneShift::ToUtc(zone)),
+            (SourceValueKind::DateTime, DataType::Timestamp(_, Some(_))) => time(ZoneShift::ToUtc),
             (SourceValueKind::Instant, DataType::Timestamp(_, Some(_)))
             | (SourceValueKind::Date | SourceValueKind::DateTime, _) => time(ZoneShift::None),
-            (SourceValueKind::Instant, _) => time(ZoneShift::ToLocal(zone)),
+            (SourceValueKind::Instant, _) => time(ZoneShift::ToLocal),
             _ => return None,
         })
     }
 
     /// A text that cannot be converted stays, so that the error names it.
-    fn apply<'a>(self, text: &'a [u8], out: &'a mut Vec<u8>) -> Option<&'a [u8]> {
+    fn apply<'a>(
+        self,
+        text: &'a [u8],
+        zone: &SourceZone,
+        out: &'a mut Vec<u8>,
+    ) -> Result<Option<&'a [u8]>, UnknownOffset> {
         out.clear();
         let written = match self {
             Self::Float => lexical_core::parse::<f32>(text)
@@ -130,27 +139,29 @@ impl TextConversion {
             Self::Time { is_nullable, .. }
                 if text.get(5..7) == Some(b"00") || text.get(8..10) == Some(b"00") =>
             {
-                return (!is_nullable).then_some(b"1970-01-01");
+                return Ok((!is_nullable).then_some(&b"1970-01-01"[..]));
             }
-            Self::Time { shift, .. } => shift.apply(text, out),
+            Self::Time { shift, .. } => shift.apply(text, zone, out)?,
         };
-        Some(if written.is_some() { out } else { text })
+        Ok(Some(if written.is_some() { out.as_slice() } else { text }))
     }
 }
 
 impl ZoneShift {
-    fn apply(self, text: &[u8], out: &mut Vec<u8>) -> Option<()> {
-        let (Self::ToLocal(zone) | Self::ToUtc(zone)) = self else {
-            return None;
+    /// `None` if it has written nothing.
+    fn apply(self, text: &[u8], zone: &SourceZone, out: &mut Vec<u8>) -> Result<Option<()>, UnknownOffset> {
+        if matches!(self, Self::None) {
+            return Ok(None);
+        }
+        let Some((seconds, nanos)) = time::parse_timestamp(text, Separator::Any, false) else {
+            return Ok(None);
         };
-        let (seconds, nanos) = time::parse_timestamp(text, Separator::Any, false)?;
         let shifted = match self {
-            Self::ToLocal(_) => seconds + zone.offset_at_instant_s(seconds),
-            _ => seconds - zone.offset_at_local_s(seconds),
+            Self::ToLocal => seconds + zone.offset_at_instant_s(seconds).ok_or(UnknownOffset)?,
+            _ => seconds - zone.offset_at_local_s(seconds).ok_or(UnknownOffset)?,
         };
-        let micros = time::to_unit(shifted, nanos, TimeUnit::Microsecond)?;
-        time::write_timestamp(out, micros, TimeUnit::Microsecond, b' ');
-        Some(())
+        let micros = time::to_unit(shifted, nanos, TimeUnit::Microsecond);
+        Ok(micros.map(|micros| time::write_timestamp(out, micros, TimeUnit::Microsecond, b' ')))
     }
 }
 
@@ -168,6 +179,8 @@ pub(crate) struct RowProjection {
     pub primary_key: Vec<usize>,
     /// The declared columns that the table lacks. They are NULL.
     pub missing: Vec<String>,
+    zone: SourceZone,
+    table: TableTag,
 }
 
 impl RowProjection {
@@ -175,7 +188,7 @@ impl RowProjection {
         table: &CdcTable,
         name: &SourceTableName,
         columns: &[SourceColumn],
-        zone: Zone,
+        zone: &SourceZone,
     ) -> Self {
         let (mut primary_key, mut missing) = (Vec::new(), Vec::new());
         let mut values = Vec::new();
@@ -204,6 +217,8 @@ impl RowProjection {
             values,
             primary_key,
             missing,
+            zone: zone.clone(),
+            table: TableTag::of(name),
         }
     }
 
@@ -221,18 +236,36 @@ pub(crate) struct ChangeRows {
     values: TextRows,
     /// `None` for a row that is not emitted.
     pub kinds: Vec<Option<RowKind>>,
+    /// For each row, the table to whose checksum it counts. `None` for a deletion of a row that the job may not have.
+    pub tables: Vec<Option<TableTag>>,
     scratch: Vec<u8>,
+    /// A value that could not be shifted into another zone.
+    unshifted: Option<String>,
 }
 
 /// A row of [`ChangeRows`] that is kept for later.
-pub(crate) type KeptRow = Vec<Option<Vec<u8>>>;
+pub(crate) struct KeptRow {
+    pub values: Vec<Option<Vec<u8>>>,
+    table: Option<TableTag>,
+}
+
+impl KeptRow {
+    pub(super) fn of_nulls(table: &CdcTable) -> Self {
+        Self {
+            values: vec![None; table.columns.len()],
+            table: None,
+        }
+    }
+}
 
 impl ChangeRows {
     pub(crate) fn new(table: &CdcTable) -> Self {
         Self {
             values: TextRows::new(table.columns.len()),
             kinds: Vec::new(),
+            tables: Vec::new(),
             scratch: Vec::new(),
+            unshifted: None,
         }
     }
 
@@ -251,9 +284,13 @@ impl ChangeRows {
         for value in &projection.values {
             self.values.push(match value {
                 ProjectedValue::Column(index, None) => row.value(*index),
-                ProjectedValue::Column(index, Some(conversion)) => row
-                    .value(*index)
-                    .and_then(|text| conversion.apply(text, &mut self.scratch)),
+                ProjectedValue::Column(index, Some(conversion)) => row.value(*index).and_then(|text| {
+                    let converted = conversion.apply(text, &projection.zone, &mut self.scratch);
+                    converted.unwrap_or_else(|UnknownOffset| {
+                        self.unshifted = Some(String::from_utf8_lossy(text).into_owned());
+                        None
+                    })
+                }),
                 ProjectedValue::Constant(text) => Some(text.as_bytes()),
                 ProjectedValue::CommitTime => {
                     self.scratch.clear();
@@ -264,30 +301,52 @@ impl ChangeRows {
             });
         }
         self.kinds.push(kind);
+        self.tables.push(Some(projection.table));
         self.kinds.len() - 1
     }
 
-    pub(crate) fn key_hash(&self, table: &CdcTable, row: usize) -> u64 {
-        key_hash::of(
-            table
-                .hashed_columns()
-                .map(|(read, _)| self.values.value(row, read)),
-        )
+    /// Hashes a row's values in the columns with these indexes among those that the job reads.
+    pub(crate) fn key_hash<'t>(
+        &self,
+        row: usize,
+        columns: impl Iterator<Item = (usize, &'t CdcColumn)>,
+    ) -> u64 {
+        key_hash::of(columns.map(|(read, _)| self.values.value(row, read)))
+    }
+
+    pub(super) fn value(&self, row: usize, column: usize) -> Option<&[u8]> {
+        self.values.value(row, column)
+    }
+
+    /// The indexes of the rows that are emitted.
+    pub(super) fn emitted(&self) -> impl Iterator<Item = usize> {
+        (0..self.kinds.len()).filter(|row| self.kinds[*row].is_some())
     }
 
     pub(crate) fn keep(&self, row: usize) -> KeptRow {
-        self.values.row(row).map(|value| value.map(Vec::from)).collect()
+        KeptRow {
+            values: self.values.row(row).map(|value| value.map(Vec::from)).collect(),
+            table: self.tables[row],
+        }
     }
 
     pub(crate) fn push_kept(&mut self, row: &KeptRow, kind: Option<RowKind>) {
-        for value in row {
+        for value in &row.values {
             self.values.push(value.as_deref());
         }
         self.kinds.push(kind);
+        self.tables.push(row.table);
     }
 
     /// Removes all rows, and returns those that are emitted, if any.
     pub(crate) fn take_batch(&mut self, table: &CdcTable) -> CdcResult<Option<(RecordBatch, Vec<RowKind>)>> {
+        if let Some(text) = &self.unshifted {
+            return Err(CdcError::permanent(format!(
+                "table '{}': the server does not convert the time {text}, so the offset of its time zone then is not known; name \
+                 the zone in 'server-time-zone', or declare the DATETIME column as TIMESTAMP",
+                table.name
+            )));
+        }
         let emitted = self
             .kinds
             .drain(..)
@@ -298,6 +357,7 @@ impl ChangeRows {
             .then(|| self.batch(table, &rows, &kinds))
             .transpose();
         self.values.clear();
+        self.tables.clear();
         Ok(batch?.map(|batch| (batch, kinds)))
     }
 

@@ -1,14 +1,17 @@
 //! A session is one set of connections to a database. It checks the tables, opens the log at the oldest of their positions,
 //! and then alternates between the log and the chunks of their snapshots. The next session continues after its last deliveries.
 
-use super::audit::{self, CountOutcome};
+use super::audit::{self, CountOutcome, Suspicion};
 use super::bugs::CdcBug;
+use super::checksum::RowChecksum;
+use super::comparison::ChecksumRead;
 use super::database::{CdcDatabase, CdcHost};
 use super::error::{CdcError, CdcResult};
 use super::feed::{TableFeed, missing_column};
 use super::follower::CdcFollower;
+use super::log::LogShortfall;
 use super::merger::TableMerger;
-use super::position::{CdcPosition, LogPosition, ResnapshotPhase};
+use super::position::{CdcPosition, LogPosition, ResnapshotPhase, SuspectedEffect};
 use super::shape::{SourceTableName, TableShape, find_column};
 use super::snapshot::ChunkRead;
 use super::subscription::CdcSubscription;
@@ -34,6 +37,21 @@ pub(crate) struct CaptureSettings<'a> {
     pub reconnect_timeout: Duration,
 }
 
+enum SessionEnd {
+    /// There is no log, and the snapshots are complete.
+    Finished,
+    /// A muted table must read the log again from its last delivery.
+    Rewinds,
+}
+
+enum AuditProgress {
+    Decided,
+    /// It must wait.
+    Postponed,
+    /// A muted table was compared.
+    Rewinds,
+}
+
 /// Runs one session after another. A failure of the first connection is reported at once, so that a wrong address shows.
 /// It succeeds only if there is no log, when the snapshots are complete.
 pub(crate) async fn capture<D: CdcDatabase>(
@@ -53,7 +71,11 @@ pub(crate) async fn capture<D: CdcDatabase>(
             }
             outcome
         };
-        let Err(error) = outcome.await else { return Ok(()) };
+        let error = match outcome.await {
+            Ok(SessionEnd::Finished) => return Ok(()),
+            Ok(SessionEnd::Rewinds) => continue,
+            Err(error) => error,
+        };
         // A new session would repeat the rows that were delivered without a position.
         if subscriptions.iter().any(|own| !own.is_resumable) {
             return Err(error);
@@ -193,8 +215,7 @@ impl<'a, D: CdcDatabase, H: CdcHost<D::Position>> CaptureSession<'a, D, H> {
         self.follower.mergers.iter().any(|merger| merger.cursor.is_some())
     }
 
-    /// Returns when there is no log and the snapshots are complete.
-    async fn run(mut self) -> CdcResult<()> {
+    async fn run(mut self) -> CdcResult<SessionEnd> {
         let host = self.follower.host;
         self.follower.check_captured().await?;
         for index in 0..self.follower.mergers.len() {
@@ -213,7 +234,13 @@ impl<'a, D: CdcDatabase, H: CdcHost<D::Position>> CaptureSession<'a, D, H> {
             }
             self.follower.probe_lag().await?;
             self.advance_resnapshots().await?;
-            may_audit = may_audit && self.audit().await?;
+            if may_audit {
+                match Box::pin(self.audit()).await? {
+                    AuditProgress::Decided => {}
+                    AuditProgress::Postponed => may_audit = false,
+                    AuditProgress::Rewinds => return Ok(SessionEnd::Rewinds),
+                }
+            }
             if self.has_snapshot() {
                 may_scan = may_scan || self.follower.database.sees_earlier_commits().await?;
             } else {
@@ -253,7 +280,7 @@ impl<'a, D: CdcDatabase, H: CdcHost<D::Position>> CaptureSession<'a, D, H> {
                 .await?;
             }
         }
-        Ok(())
+        Ok(SessionEnd::Finished)
     }
 
     /// Begins the resnapshots that are requested, and ends those that are read.
@@ -291,12 +318,10 @@ impl<'a, D: CdcDatabase, H: CdcHost<D::Position>> CaptureSession<'a, D, H> {
         let matching = shapes(&mut follower.database, &table, true).await?;
         let merger = &mut follower.mergers[index];
         // No count decides these any more.
-        for change in merger.feed.position.suspected.clone() {
-            audit::leave_in_doubt(
-                &mut merger.feed,
-                &change.table,
-                "a resnapshot deletes no rows from a sink",
-            );
+        while let Some(change) = merger.feed.position.suspected.first() {
+            let suspicion = Suspicion::of(&merger.feed, &change.table);
+            suspicion.presume(&mut merger.feed, "a resnapshot deletes no rows from a sink")?;
+            suspicion.settle(&mut merger.feed.position, RowChecksum::default());
         }
         let names = matching.iter().map(|shape| shape.name.clone()).collect();
         merger.feed.position.begin_resnapshot(names);
@@ -309,42 +334,82 @@ impl<'a, D: CdcDatabase, H: CdcHost<D::Position>> CaptureSession<'a, D, H> {
         follower.deliver(index, true).await
     }
 
-    /// Decides the suspected changes of the tables whose snapshots are complete. Returns false if that must wait.
-    async fn audit(&mut self) -> CdcResult<bool> {
+    /// Decides the suspected changes of the tables whose snapshots are complete.
+    async fn audit(&mut self) -> CdcResult<AuditProgress> {
         for index in 0..self.follower.mergers.len() {
             while let Some(name) = audit::next_table(&self.follower.mergers[index].feed) {
-                if !self.audit_table(index, &name).await? {
-                    return Ok(false);
+                let feed = &self.follower.mergers[index].feed;
+                let may_have_checksum = feed.is_muted || feed.position.checksums.is_some();
+                let progress = match may_have_checksum && Suspicion::of(feed, &name).has(SuspectedEffect::Any)
+                {
+                    true => self.compare_checksums(index, &name).await?,
+                    false => self.compare_counts(index, &name).await?,
+                };
+                if !matches!(progress, AuditProgress::Decided) {
+                    return Ok(progress);
                 }
             }
         }
-        Ok(true)
+        Ok(AuditProgress::Decided)
     }
 
-    async fn audit_table(&mut self, index: usize, name: &SourceTableName) -> CdcResult<bool> {
+    async fn compare_counts(&mut self, index: usize, name: &SourceTableName) -> CdcResult<AuditProgress> {
         let follower = &mut self.follower;
         let feed = &mut follower.mergers[index].feed;
         // They stay in the position until they are decided, so that a restart counts again.
         let mut others = feed.position.suspected.clone();
         let earlier = ..others.len();
         others.retain(|change| change.table != *name);
-        match feed.counted_id(name) {
-            None => audit::leave_in_doubt(feed, name, "the job has not read all of its rows and changes"),
-            Some(id) => match follower.database.count_rows(name).await? {
-                CountOutcome::Postponed => return Ok(false),
-                CountOutcome::Unavailable(reason) => audit::leave_in_doubt(feed, name, &reason),
-                CountOutcome::Counted(counted) => {
-                    follower.mergers[index].audit = Some((id, counted));
-                    follower.catch_up().await?;
-                    let merger = &mut follower.mergers[index];
-                    if let Some((id, counted)) = merger.audit.take() {
-                        audit::judge(&mut merger.feed, name, id, counted.rows)?;
-                    }
+        let counted = match feed.counted_id(name) {
+            Some(id) => Some((id, follower.database.count_rows(name).await?)),
+            None => None,
+        };
+        match counted {
+            Some((_, CountOutcome::Postponed)) => return Ok(AuditProgress::Postponed),
+            Some((id, CountOutcome::Counted(counted))) => {
+                follower.mergers[index].audit = Some((id, counted));
+                follower.catch_up().await?;
+                let merger = &mut follower.mergers[index];
+                if let Some((id, counted)) = merger.audit.take() {
+                    // What the log has raised since the count may have made up for a difference.
+                    Suspicion::of(&merger.feed, name).judge_count(&mut merger.feed, id, counted.rows)?;
                 }
-            },
+            }
+            _ if feed.position.checksums.is_some() => return self.compare_checksums(index, name).await,
+            Some((_, CountOutcome::Unavailable(reason))) => {
+                Suspicion::of(feed, name).presume(feed, &reason)?
+            }
+            None => {
+                Suspicion::of(feed, name).presume(feed, "the job has not read all of its rows and changes")?
+            }
         }
         let position = &mut follower.mergers[index].feed.position;
         position.suspected.splice(earlier, others);
-        Ok(true)
+        Ok(AuditProgress::Decided)
+    }
+
+    async fn compare_checksums(&mut self, index: usize, name: &SourceTableName) -> CdcResult<AuditProgress> {
+        let follower = &mut self.follower;
+        // The changes that are raised meanwhile are left out, so that a loss is the same after a restart.
+        let suspicion = Suspicion::of(&follower.mergers[index].feed, name);
+        let found = ChecksumRead { follower, index }.run(name).await?;
+        let feed = &mut follower.mergers[index].feed;
+        let Some(found) = found else {
+            feed.warn("comparisons that wait for a table's commits", || {
+                format!("{name}; {}", D::advice(LogShortfall::InvisibleCommit, name))
+            });
+            return Ok(AuditProgress::Postponed);
+        };
+        let losses_before = feed.position.losses.count;
+        let difference = suspicion.judge_checksum(feed, found)?;
+        suspicion.settle(&mut feed.position, difference);
+        if let Some(delivered) = feed.subscription.position.as_mut().filter(|_| feed.is_muted) {
+            suspicion.settle(delivered, difference);
+            delivered.losses.count += feed.position.losses.count - losses_before;
+            return Ok(AuditProgress::Rewinds);
+        }
+        // The server may have closed the idle log meanwhile.
+        follower.deliver(index, true).await?;
+        Ok(AuditProgress::Decided)
     }
 }

@@ -38,6 +38,7 @@ impl<D: CdcDatabase, H: CdcHost<D::Position>> ChunkRead<'_, '_, D, H> {
         };
         if cursor.withheld.is_none() {
             cursor.withheld = Some(Vec::new());
+            cursor.cascades.clear();
             cursor.must_see = merger.dropped.iter().copied().collect();
         }
         let query = cursor.query.clone();
@@ -119,7 +120,16 @@ impl<D: CdcDatabase, H: CdcHost<D::Position>> ChunkRead<'_, '_, D, H> {
             follower.catch_up().await?;
         }
         let merger = &mut follower.mergers[self.index];
-        // A TRUNCATE has outdated the chunk.
+        if let Some(cursor) = &mut merger.cursor {
+            let is_reached = cursor.is_reached(&chunk.rows);
+            cursor
+                .cascades
+                .retain(|cascade| view.sees(&cascade.transaction) != Some(true));
+            if is_reached {
+                merger.forget_withheld();
+            }
+        }
+        // A TRUNCATE or a cascade has outdated the chunk.
         let Some(withheld) = merger.cursor.as_mut().and_then(|cursor| cursor.withheld.as_mut()) else {
             return Ok(());
         };
@@ -146,7 +156,16 @@ impl<D: CdcDatabase, H: CdcHost<D::Position>> ChunkRead<'_, '_, D, H> {
         view: &D::View,
     ) -> CdcResult<Option<Vec<WithheldRow<D::Transaction>>>> {
         self.follower.catch_up().await?;
-        let cursor = self.follower.mergers[self.index].cursor.as_mut();
+        let merger = &mut self.follower.mergers[self.index];
+        // The rows are emitted as they are read, so the query must see all cascades.
+        if merger
+            .cursor
+            .as_ref()
+            .is_some_and(|cursor| !cursor.cascades.is_empty())
+        {
+            merger.forget_withheld();
+        }
+        let cursor = merger.cursor.as_mut();
         Ok(cursor.and_then(|cursor| cursor.take_unseen(view)))
     }
 

@@ -4,8 +4,10 @@ use super::bugs::CdcBug;
 use super::error::{CdcError, CdcResult};
 use super::gap::PassedLosses;
 use super::position::{CdcPosition, LogPosition, ResnapshotPhase};
+use super::recent::RecentRows;
 use super::table::CdcTable;
 use arrow::record_batch::RecordBatch;
+use holdfast_dataflow::cascade::{CascadeBatch, CascadeRoutes};
 use holdfast_dataflow::connector::RowKind;
 use holdfast_dataflow::loss::Loss;
 use holdfast_dataflow::resnapshot::{ResnapshotEffect, SnapshotMarker};
@@ -13,10 +15,15 @@ use holdfast_dataflow::warnings::Warnings;
 use std::collections::VecDeque;
 use std::sync::Arc;
 
+/// The deliveries that can wait for a reader.
+pub(crate) const DELIVERIES_MAX: usize = 2;
+
 pub(crate) struct CdcDelivery<L: LogPosition> {
     pub rows: Option<(RecordBatch, Vec<RowKind>)>,
     /// In the place of rows.
     pub marker: Option<SnapshotMarker>,
+    /// For the state after the source, in the place of rows.
+    pub cascades: Option<CascadeBatch>,
     /// After the rows; `None` if the table cannot continue from there.
     pub position: Option<CdcPosition<L>>,
     /// The time up to which the table's changes are delivered with these rows; 0 if it is not known.
@@ -85,6 +92,9 @@ pub(crate) struct CdcSubscription<L: LogPosition> {
     pub skipped_log: Option<SkippedLog>,
     /// In this attempt.
     pub has_delivered_rows: bool,
+    /// Present if the job's state and sinks can apply cascades.
+    pub cascade_routes: Option<CascadeRoutes>,
+    pub recent: RecentRows,
 }
 
 impl<L: LogPosition> CdcSubscription<L> {
@@ -101,6 +111,8 @@ impl<L: LogPosition> CdcSubscription<L> {
             is_resumable: true,
             skipped_log: None,
             has_delivered_rows: false,
+            cascade_routes: None,
+            recent: RecentRows::default(),
         }
     }
 

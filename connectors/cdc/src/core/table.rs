@@ -116,6 +116,14 @@ impl CdcTable {
         Some(self.schema.field_with_name(name).ok()?.data_type())
     }
 
+    /// The index of a database's column among those that the job reads.
+    pub(crate) fn read_index(&self, name: &str) -> Option<usize> {
+        self.columns.iter().position(|column| {
+            let own = self.schema.field(column.field).name();
+            column.source == CdcColumnSource::Stored && own.to_lowercase() == name.to_lowercase()
+        })
+    }
+
     /// Whether the job's rows depend on how the database prints a column's values.
     pub(crate) fn reads_text_of(&self, column: &str) -> bool {
         let mut read = self.read_type(column);
@@ -126,12 +134,8 @@ impl CdcTable {
     }
 
     pub(crate) fn has_key_column(&self, name: &str) -> bool {
-        self.columns.iter().any(|column| {
-            let own = self.schema.field(column.field).name();
-            column.is_key
-                && column.source == CdcColumnSource::Stored
-                && own.to_lowercase() == name.to_lowercase()
-        })
+        self.read_index(name)
+            .is_some_and(|read| self.columns[read].is_key)
     }
 
     /// The gap that other values in a column are. A [`KeyChecksum`] ignores how a text is spelled, so it shows only of an
@@ -144,10 +148,13 @@ impl CdcTable {
         }
     }
 
-    /// Whether a [`KeyChecksum`] covers all of the key that the database stores.
-    pub(crate) fn hashes_whole_key(&self) -> bool {
-        let is_stored_key = |column: &&CdcColumn| column.is_key && column.source == CdcColumnSource::Stored;
-        self.columns.iter().filter(is_stored_key).count() == self.hashed_columns().count()
+    /// Whether the job sums its rows. It must get all of them with their retractions, and be unable to read them again.
+    pub(crate) fn keeps_checksums(&self) -> bool {
+        self.resnapshot != ResnapshotEffect::Differences
+            && !self.is_plain_copy()
+            && self.startup == CdcStartup::Initial
+            && self.skipped_operations.is_empty()
+            && self.changelog != Changelog::Upsert
     }
 
     /// Whether each row overwrites the one with its key in a sink, whatever its other values are.
@@ -155,12 +162,15 @@ impl CdcTable {
         self.resnapshot == ResnapshotEffect::Overwrites && self.retracts_by_key
     }
 
-    /// The key's columns that a [`KeyChecksum`] covers, each with its index among those that the job reads.
+    /// The key's columns that the database stores, each with its index among those that the job reads.
+    pub(crate) fn key_columns(&self) -> impl Iterator<Item = (usize, &CdcColumn)> {
+        let all = self.columns.iter().enumerate();
+        all.filter(|(_, column)| column.is_key && column.source == CdcColumnSource::Stored)
+    }
+
+    /// Those of them that a [`KeyChecksum`] covers.
     pub(crate) fn hashed_columns(&self) -> impl Iterator<Item = (usize, &CdcColumn)> {
-        self.columns.iter().enumerate().filter(|(_, column)| {
-            column.is_key
-                && matches!(column.source, CdcColumnSource::Stored)
-                && KeyChecksum::covers(self.schema.field(column.field).data_type())
-        })
+        self.key_columns()
+            .filter(|(_, column)| KeyChecksum::covers(self.schema.field(column.field).data_type()))
     }
 }

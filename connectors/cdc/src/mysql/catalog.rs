@@ -9,6 +9,7 @@ use crate::core::shape::SourceTableName;
 use crate::sql::query_if_possible;
 use holdfast_sql_client::SqlDialect;
 use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
 
 /// Whether tables have a trigger or are views. A session in statement format may write one table very often.
 #[derive(Default)]
@@ -25,10 +26,7 @@ impl MySqlSource {
     }
 
     /// Those of these tables, of their parents, and so on.
-    pub(super) async fn cascading_keys(
-        &mut self,
-        mut open: Vec<SourceTableName>,
-    ) -> CdcResult<Vec<CascadingKey>> {
+    async fn cascading_keys(&mut self, mut open: Vec<SourceTableName>) -> CdcResult<Vec<CascadingKey>> {
         let mut keys = Vec::new();
         let mut seen = BTreeSet::new();
         while let Some(name) = open.pop() {
@@ -44,6 +42,33 @@ impl MySqlSource {
             }
         }
         Ok(keys)
+    }
+
+    /// The keys of these tables and their ancestors that the decoder does not know to exist at its cursor.
+    async fn unknown_keys(
+        &mut self,
+        tables: Vec<SourceTableName>,
+        decoder: &BinlogDecoder,
+    ) -> CdcResult<Vec<CascadingKey>> {
+        let mut keys = self.cascading_keys(tables).await?;
+        keys.retain(|key| !decoder.cascading_keys.contains(key));
+        if !keys.is_empty() {
+            let ahead = self.read_ahead(decoder).await?;
+            for key in &mut keys {
+                key.may_be_later = ahead.redefines(&key.child, decoder.cursor());
+            }
+        }
+        Ok(keys)
+    }
+
+    /// Gives a new decoder the keys of the described tables.
+    pub(super) async fn add_cascading_keys(&mut self, decoder: &mut BinlogDecoder) -> CdcResult<()> {
+        let tables = self.described.keys().cloned().collect();
+        for key in self.unknown_keys(tables, decoder).await? {
+            Arc::make_mut(&mut decoder.cascading_keys).add(key);
+        }
+        decoder.position.cascading_keys = decoder.cascading_keys.clone();
+        Ok(())
     }
 
     async fn has_side_effects(&mut self, name: &SourceTableName, cursor: (u64, u64)) -> CdcResult<bool> {
@@ -75,7 +100,8 @@ impl MySqlSource {
                     // The keys of its children name its columns.
                     let mut tables = decoder.cascading_keys.children(&name);
                     tables.push(name);
-                    decoder.replace_cascading_keys(self.cascading_keys(tables).await?);
+                    let keys = self.unknown_keys(tables, decoder).await?;
+                    decoder.replace_cascading_keys(keys);
                 }
                 CatalogQuestion::SideEffects(name) => {
                     let has_any = self.has_side_effects(&name, decoder.cursor()).await?;

@@ -91,7 +91,6 @@ impl MySqlSource {
     ) -> CdcResult<()> {
         let (table, warnings) = (&subscription.table, &subscription.warnings);
         let filters = self.filters().await?;
-        let mut reads_times = false;
         for name in names.iter().copied() {
             self.check_logged(&filters, table, name)?;
             let is_read = |column: &&BinlogColumn| table.read_type(&column.name).is_some();
@@ -102,17 +101,7 @@ impl MySqlSource {
                         table.name, column.name, column.charset
                     )));
                 }
-                reads_times |= matches!(column.base_type(), "timestamp" | "datetime");
             }
-        }
-        if reads_times && table.zone.is_none() && !self.zone.is_exact {
-            let example = format!("{} is used; set 'server-time-zone'", self.zone.zone);
-            warn(
-                table,
-                warnings,
-                "servers whose time zone agrees with no known one",
-                &example,
-            );
         }
         if self.variable("read_only") == "ON" && !self.logs_replicated_changes() {
             let what = "read-only servers whose binlog lacks replicated changes";

@@ -157,6 +157,16 @@ impl MySqlSource {
         layout: &mut BinlogLayout,
         decoder: &BinlogDecoder,
     ) -> CdcResult<()> {
+        undo(
+            layout,
+            &self.read_ahead(decoder).await?.statements,
+            decoder.cursor(),
+        );
+        Ok(())
+    }
+
+    /// Reads the binlog from the decoder's cursor to its end, unless that is done.
+    pub(super) async fn read_ahead(&mut self, decoder: &BinlogDecoder) -> CdcResult<&BinlogLookAhead> {
         let cursor = decoder.cursor();
         let end = self.binlog_end().await?.coordinates();
         let covering = self
@@ -181,8 +191,6 @@ impl MySqlSource {
                 ahead.statements.append(statements);
             }
         }
-        undo(layout, &ahead.statements, cursor);
-        self.look_ahead = Some(ahead);
-        Ok(())
+        Ok(self.look_ahead.insert(ahead))
     }
 }

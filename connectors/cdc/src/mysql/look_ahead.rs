@@ -48,6 +48,20 @@ pub(super) struct BinlogLookAhead {
     pub(super) statements: Vec<LaterStatement>,
 }
 
+impl BinlogLookAhead {
+    /// Whether a statement after the cursor may have changed a table's definition.
+    pub(super) fn redefines(&self, name: &SourceTableName, cursor: (u64, u64)) -> bool {
+        let mut later = self.statements.iter().filter(|later| later.start >= cursor);
+        later.any(|later| match &later.statement {
+            BinlogStatement::Alter { table, .. }
+            | BinlogStatement::Create { table, .. }
+            | BinlogStatement::Drop(table) => table == name,
+            BinlogStatement::Rename(pairs) => pairs.iter().any(|(_, new)| new == name),
+            _ => false,
+        })
+    }
+}
+
 fn forget_charset(column: &mut BinlogColumn) {
     if column.is_text() {
         UNKNOWN_CHARSET.clone_into(&mut column.charset);

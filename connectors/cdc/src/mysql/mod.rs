@@ -34,11 +34,11 @@ use crate::core::shape::{
     ChunkKey, ChunkKeyColumn, ChunkKeyOrder, ChunkKeySorting, SourceColumn, SourceTableName, TableShape,
 };
 use crate::core::table::{CdcStartup, CdcTable};
+use crate::core::zone::SourceZone;
 use crate::options::BinlogStart;
 use crate::position::{BinlogPosition, ChangeLogPosition, ServerFeed, ServerSubscription};
 use crate::sql::fill_within;
 use binlog::BinlogDecoder;
-use holdfast_dataflow::zone::Zone;
 use holdfast_sql_client::{SqlDialect, WireConnection};
 use layout::BinlogColumn;
 use server::{PREPARED_ID_BITS, literal};
@@ -104,8 +104,8 @@ impl CdcDatabase for MySqlSource {
     type Log = BinlogStream;
     type Scan = WireConnection;
 
-    fn zone(&self) -> Zone {
-        self.zone.zone
+    fn zone(&self) -> SourceZone {
+        self.zone.clone()
     }
 
     async fn tables(&mut self, table: &CdcTable) -> CdcResult<Vec<SourceTableName>> {
@@ -294,16 +294,11 @@ impl CdcDatabase for MySqlSource {
         if self.logs_cascades() {
             from.cascading_keys = Arc::default();
         }
-        for key in self
-            .cascading_keys(self.described.keys().cloned().collect())
-            .await?
-        {
-            Arc::make_mut(&mut from.cascading_keys).add(key);
-        }
         let tables = subscriptions
             .iter()
             .map(|subscription| subscription.table.clone());
-        let decoder = BinlogDecoder::new(self.server.clone(), tables.collect(), from);
+        let mut decoder = BinlogDecoder::new(self.server.clone(), tables.collect(), from);
+        self.add_cascading_keys(&mut decoder).await?;
         let subscriber = |subscription: &ServerSubscription| BinlogSubscriber {
             table: subscription.table.clone(),
             warnings: subscription.warnings.clone(),

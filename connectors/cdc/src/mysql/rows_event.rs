@@ -1,5 +1,6 @@
 //! The binlog's table maps, which give a table's column types, and the rows events that follow them. Pure.
 
+use super::cascades::{ParentRow, ParentValue};
 use super::layout::{BinlogColumn, BinlogLayout};
 use super::metadata::{ENUM, SET, TableMapMetadata};
 use super::value::BinlogType;
@@ -8,7 +9,7 @@ use crate::bytes::LogBytes;
 use crate::core::error::{CdcError, CdcResult, START_AGAIN};
 use crate::core::log::{LoggedChange, LoggedTable, RowOperation};
 use crate::core::rows::{ImageCell, RowImage};
-use crate::core::shape::{SourceColumn, SourceTableName};
+use crate::core::shape::{SourceColumn, SourceTableName, integer};
 use crate::core::table::CdcTable;
 use std::collections::BTreeMap;
 use std::rc::Rc;
@@ -226,6 +227,44 @@ impl BinlogTable {
             }
         }
         Some(changed)
+    }
+
+    /// The old rows of a deletion or an update, each with the new one of an update. `rows` begins with the number of columns.
+    pub(super) fn integer_rows(&self, mut rows: LogBytes<'_>, is_update: bool) -> Option<Vec<ParentRow>> {
+        let count = rows.packed().filter(|count| *count == self.types.len())?;
+        let old_columns = rows.take(count.div_ceil(8))?;
+        let new_columns = if is_update {
+            Some(rows.take(count.div_ceil(8))?)
+        } else {
+            None
+        };
+        let mut image = RowImage::default();
+        let mut all = Vec::new();
+        while !rows.0.is_empty() {
+            self.read_row(old_columns, &mut rows, &mut image)?;
+            let before = self.integers(&image);
+            let mut after = None;
+            if let Some(new_columns) = new_columns {
+                self.read_row(new_columns, &mut rows, &mut image)?;
+                after = Some(self.integers(&image));
+            }
+            all.push(ParentRow { before, after });
+        }
+        Some(all)
+    }
+
+    fn integers(&self, image: &RowImage) -> Vec<ParentValue> {
+        let value = |(index, stored): (usize, &BinlogType)| {
+            let number = image
+                .value(index)
+                .filter(|_| matches!(stored, BinlogType::Integer { .. }));
+            match number.and_then(|text| i64::try_from(integer(text)?).ok()) {
+                Some(number) => ParentValue::Integer(number),
+                None if image.cells[index] == ImageCell::Null => ParentValue::Null,
+                None => ParentValue::Other,
+            }
+        };
+        self.types.iter().enumerate().map(value).collect()
     }
 }
 

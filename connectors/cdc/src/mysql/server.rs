@@ -8,10 +8,10 @@ use super::look_ahead::BinlogLookAhead;
 use super::rows_event::BinlogServer;
 use super::stream::{BinlogReader, GRANT_ADVICE, request_binlog};
 use super::visibility::{EarlierCommits, VisibilityHorizon};
-use super::zone::ServerZone;
-use super::{labels, statement};
+use super::{labels, statement, zone};
 use crate::core::error::{CdcError, CdcResult};
 use crate::core::shape::SourceTableName;
+use crate::core::zone::SourceZone;
 use crate::options::LogAccess;
 use crate::position::{BinlogMark, BinlogPosition, file_number};
 use crate::sql::{query_if_possible, with_advice};
@@ -39,7 +39,7 @@ pub(crate) struct MySqlSource {
     pub(super) control: WireConnection,
     pub(super) variables: BTreeMap<String, String>,
     pub(super) server: BinlogServer,
-    pub(super) zone: ServerZone,
+    pub(super) zone: SourceZone,
     /// The statement that shows the binlog's end, which MySQL 8.2 renamed.
     pub(super) show_status: &'static str,
     /// The current columns of the tables that were described.
@@ -87,7 +87,7 @@ impl MySqlSource {
             .split('.')
             .map_while(|part| part.parse().ok())
             .collect();
-        let zone = ServerZone::ask(&mut control, variable("time_zone"), variable("system_time_zone")).await?;
+        let zone = zone::ask(&mut control, variable("time_zone"), variable("system_time_zone")).await?;
         let mut charsets = BTreeMap::new();
         for table in COLLATION_TABLES {
             let sql = format!("SELECT ID, CHARACTER_SET_NAME FROM information_schema.{table}");

@@ -354,6 +354,7 @@ impl<'a> StatementParser<'a> {
             parent_columns: self.arguments(),
             on_delete: self.key_action("ON DELETE"),
             on_update: self.key_action("ON UPDATE"),
+            may_be_later: false,
         };
         (key.on_delete != KeyAction::Restrict || key.on_update != KeyAction::Restrict).then_some(key)
     }

@@ -43,6 +43,8 @@ pub(super) struct HeldTransaction {
     /// The newest events, each with its part of `bytes`.
     events: VecDeque<(HeldEvent, Range<usize>)>,
     bytes: Vec<u8>,
+    /// The parents' keys in those of the events that are cascades.
+    cascade_bytes: usize,
     /// Of all events so far. An event's number is the count before it.
     count: usize,
     /// Names in lower case, each with the count at that point.
@@ -71,10 +73,11 @@ impl HeldTransaction {
         self.events.shrink_to(SPARE_BYTES / size_of::<HeldEvent>());
         self.bytes.clear();
         self.bytes.shrink_to(SPARE_BYTES);
+        self.cascade_bytes = 0;
     }
 
     pub(super) fn held_bytes(&self) -> usize {
-        self.bytes.len() + self.events.len() * size_of::<(HeldEvent, Range<usize>)>()
+        self.bytes.len() + self.cascade_bytes + self.events.len() * size_of::<(HeldEvent, Range<usize>)>()
     }
 
     /// Whether it has all events so far.
@@ -102,6 +105,11 @@ impl HeldTransaction {
             self.discard_events();
         }
         if self.phase != HoldPhase::Overflowed {
+            if let HeldEvent::UnreadableRows(unlogged) = &event
+                && let ChangeLogEvent::Cascade(cascade) = &**unlogged
+            {
+                self.cascade_bytes += size_of_val(cascade.changes.as_slice());
+            }
             self.bytes.extend_from_slice(bytes);
             self.events.push_back((event, start..self.bytes.len()));
         }

@@ -124,7 +124,9 @@ fn compare_columns(
         } else if is_rewritten && old.xid != new.xid {
             let how = format!("had the values of its column '{column}' rewritten by ALTER TABLE");
             if from == to && (old.has_missing_value || (has_new_column && old.properties != new.properties)) {
-                feed.doubt(name, &how, "ADD COLUMN and VACUUM FULL can leave the same traces");
+                let evidence =
+                    "has traces that ADD COLUMN and VACUUM FULL leave too, but the job must assume that it ";
+                feed.doubt(name, evidence, how)?;
                 continue;
             }
             // The catalog does not show whether there was a USING clause.

@@ -84,8 +84,7 @@ impl PostgresSource {
         }
         subscription.warnings.report("upgrades of the server by pg_upgrade", 1, || {
             format!(
-                "table '{}' continues at the replication slot '{}'; it lacks changes if that slot was created by hand, or if \
-                 the job was restored from an old savepoint",
+                "table '{}' continues at the replication slot '{}', and is compared with the job's rows or read again",
                 subscription.table.name, self.access.slot
             )
         });

@@ -379,7 +379,7 @@ impl PostgresSource {
         is_new: bool,
     ) -> CdcResult<()> {
         let table = &subscription.table;
-        let projection = RowProjection::new(table, &shape.name, &shape.columns, Zone::UTC);
+        let projection = RowProjection::new(table, &shape.name, &shape.columns, &Zone::UTC.into());
         self.check_deferrable(table, shape, &projection.primary_key)
             .await?;
         let has_key = projection

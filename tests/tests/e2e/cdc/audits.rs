@@ -28,20 +28,18 @@ const POLICY: &str = "ALTER TABLE @.t ENABLE ROW LEVEL SECURITY, FORCE ROW LEVEL
 #[derive(Clone, Copy)]
 enum AuditVerdict {
     Stops(&'static str),
-    Warns(&'static str),
     Continues,
     /// It continues, and has these rows beside those of `t`.
     Adds(&'static [&'static str]),
 }
-use AuditVerdict::{Adds, Continues, Stops, Warns};
+use AuditVerdict::{Adds, Continues, Stops};
 
-/// Waits until a checkpoint has nothing left to decide, and returns the warnings.
-fn await_audits(capture: &mut Capture) -> Result<String> {
+/// Waits until a checkpoint has nothing left to decide.
+pub fn await_audits(capture: &mut Capture) -> Result<()> {
     capture.until("the audits", |capture| {
         capture.checkpoint()
             && !String::from_utf8_lossy(&capture.saved[0].0[0].position).contains("suspected")
-    })?;
-    Ok(format!("{:?}", capture.warnings.list()))
+    })
 }
 
 fn run(server: &Server, name: &str, startup: &str, statements: &[&str], verdict: AuditVerdict) -> Result<()> {
@@ -85,12 +83,7 @@ fn run(server: &Server, name: &str, startup: &str, statements: &[&str], verdict:
     if let Adds(rows) = verdict {
         capture.expect_rows(0, &[&["1\t1", "2\t2", "3\t3"][..], rows, &["9\t9"][..]].concat())?;
     }
-    let warnings = await_audits(&mut capture)?;
-    match verdict {
-        Warns(cause) => ensure!(warnings.contains(cause), "expected '{cause}': {warnings}"),
-        _ => ensure!(!warnings.contains("may differ"), "{warnings}"),
-    }
-    Ok(())
+    await_audits(&mut capture)
 }
 
 fn run_all(server: &Server, prefix: &str, startup: &str, cases: &[(&[&str], AuditVerdict)]) -> Result<()> {
@@ -125,14 +118,15 @@ pub fn hidden_changes(server: &mut Server) -> Result<()> {
             &[UNLOGGED, "DELETE FROM @.b WHERE id = 2", LOGGED, UPDATE],
             Stops("UNLOGGED for a time"),
         ),
-        (&[UNLOGGED, UPDATE, LOGGED, UPDATE], Warns("UNLOGGED for a time")),
+        (&[UNLOGGED, UPDATE, LOGGED, UPDATE], Stops("UNLOGGED for a time")),
         (
             &["TRUNCATE @.a", "ANALYZE @.t", LOAD, ATTACH, INSERT, UPDATE],
             Stops("as many rows as it has lost"),
         ),
+        (&["TRUNCATE @.a", "ANALYZE @.t", POLICY], truncated),
         (
-            &["TRUNCATE @.a", "ANALYZE @.t", POLICY],
-            Warns("counting its rows failed"),
+            &["TRUNCATE @.a", "ANALYZE @.t", UPDATE, POLICY],
+            Stops("cannot be compared"),
         ),
         (
             &["ALTER TABLE @.t ALTER n TYPE bigint"],
@@ -158,8 +152,8 @@ pub fn hidden_changes(server: &mut Server) -> Result<()> {
 
 pub fn without_a_count(server: &mut Server) -> Result<()> {
     let cases: &[(&[&str], AuditVerdict)] = &[
-        (&["TRUNCATE @.a", "ANALYZE @.t"], Warns("emptied by TRUNCATE")),
-        (&[LOAD, ATTACH, INSERT, UPDATE], Warns("attached with rows")),
+        (&["TRUNCATE @.a", "ANALYZE @.t"], Stops("emptied by TRUNCATE")),
+        (&[LOAD, ATTACH, INSERT, UPDATE], Stops("attached with rows")),
     ];
     run_all(server, "uncounted", "latest-offset", cases)
 }
@@ -171,12 +165,18 @@ pub fn older_transaction_fills_a_new_partition(server: &mut Server) -> Result<()
     run_all(server, "older", "initial", &[(&[&statements], Continues)])
 }
 
-/// The job's count must be exact across chunks, restores, and commits beside the database's count.
+/// The job's count and checksum must be exact across chunks, restores, and commits beside the database's query. Without a TOAST
+/// table, only the checksum rules out that a partition was `UNLOGGED`.
 pub fn maintenance_under_random_writes(server: &mut Server) -> Result<()> {
-    for (name, key) in [("keyed", "PRIMARY KEY"), ("keyless", "")] {
+    let toasted = ", body text";
+    for (name, key, body) in [
+        ("keyed", "PRIMARY KEY", toasted),
+        ("keyless", "", toasted),
+        ("summed", "PRIMARY KEY", ""),
+    ] {
         let named = |sql: &str| sql.replace('@', name);
         server.sql(&named(&format!(
-            "CREATE TABLE @ (id int {key}, n int, body text) PARTITION BY LIST (id); CREATE TABLE @_a PARTITION OF @ DEFAULT;
+            "CREATE TABLE @ (id int {key}, n int {body}) PARTITION BY LIST (id); CREATE TABLE @_a PARTITION OF @ DEFAULT;
              CREATE TABLE @_b PARTITION OF @ FOR VALUES IN (-1); INSERT INTO @ SELECT generate_series(0, 999), 0;
              ALTER TABLE @ REPLICA IDENTITY FULL; ALTER TABLE @_a REPLICA IDENTITY FULL; ALTER TABLE @_b REPLICA IDENTITY FULL;
              DELETE FROM halt"
@@ -193,8 +193,7 @@ pub fn maintenance_under_random_writes(server: &mut Server) -> Result<()> {
                 while_stopped(server, &mut capture, &[&named("VACUUM FULL @_b")])?;
                 let before = capture.rows(0);
                 capture.until("a change", |capture| capture.rows(0) != before)?;
-                let warnings = await_audits(&mut capture)?;
-                ensure!(!warnings.contains("may differ"), "{warnings}");
+                await_audits(&mut capture)?;
             }
             Ok(capture)
         });

@@ -1,10 +1,14 @@
 //! Changes whose rows the log lacks: a job that goes by key reads its table again, and blocks only where rows may stay.
 
+use super::audits::await_audits;
 use super::capture::{Capture, table};
 use super::readers::{self, ID_AND_N, create};
 use super::resnapshots::{await_end, by_key, follow};
 use super::unlogged::while_stopped;
+use super::{start_writes, stop_writes};
 use anyhow::{Context, Result, ensure};
+use arrow::datatypes::DataType::{Date32, Int32, Timestamp};
+use arrow::datatypes::TimeUnit::Microsecond;
 use holdfast_dataflow::resnapshot::ResnapshotEffect::{Differences, Overwrites};
 use test_kit::database::{Product, Server};
 
@@ -53,10 +57,92 @@ pub fn a_copy_follows_a_swap(server: &mut Server) -> Result<()> {
     server.sql(&swap("reloaded", "_reloaded_new", "id = 1"))?;
     capture.accept("its keys are no longer")?;
     let mut capture = readers::follow(server, "restaged")?;
-    server.sql(&swap("restaged", "staged", "true"))?;
-    capture.accept("replaced with shop.staged by RENAME")
+    let altered = swap("restaged", "_restaged_gho", "true");
+    server.sql(&format!("{altered}; INSERT INTO restaged VALUES (3, 3)"))?;
+    capture.accept("has other values than the job, so it was replaced with shop._restaged_gho by RENAME")?;
+    assert_eq!(capture.rows(0), ["1\t1", "2\t2"]);
+    capture.restore()?;
+    // The accepted difference is not found again.
+    server.sql("RENAME TABLE restaged TO aside, aside TO restaged; INSERT INTO restaged VALUES (4, 4)")?;
+    capture.expect_rows(0, &["1\t1", "2\t2", "3\t3", "4\t4"])?;
+    capture.stop();
+    server.sql(
+        "CREATE TABLE daily (day date PRIMARY KEY, n int); INSERT INTO daily VALUES ('2024-01-01', 1)",
+    )?;
+    let daily = table(server, "daily", &[("day", Date32), ("n", Int32)], &[]);
+    let mut capture = Capture::start(vec![by_key(daily, Overwrites)])?;
+    capture.expect_rows(0, &["2024-01-01\t1"])?;
+    let moved = |days: u32| {
+        format!(
+            "CREATE TABLE staged LIKE daily; INSERT INTO staged SELECT day + INTERVAL {days} DAY, n + 1 FROM daily;
+             RENAME TABLE daily TO retired, staged TO daily; DROP TABLE retired"
+        )
+    };
+    server.sql(&moved(0))?;
+    await_end(&mut capture)?;
+    server.sql(&moved(1))?;
+    capture.accept("its keys are no longer")
 }
 
+/// A job that cannot read its table again compares checksums, whatever its query sees of the concurrent commits.
+pub fn harmless_swaps_under_random_writes(server: &mut Server) -> Result<()> {
+    server.sql("DELETE FROM halt")?;
+    let writer = start_writes(server)?;
+    let capture = Capture::start(vec![table(server, "items", ID_AND_N, &[])]).and_then(|mut capture| {
+        for _ in 0..3 {
+            server.sql("RENAME TABLE items TO aside, aside TO items")?;
+            let before = capture.rows(0);
+            capture.until("a change", |capture| capture.rows(0) != before)?;
+        }
+        Ok(capture)
+    });
+    let mut capture = capture.and_then(|mut capture| {
+        server.sql("INSERT INTO items VALUES (-1, 0)")?;
+        capture.until("the last row", |capture| {
+            capture.rows(0).iter().any(|row| row == "-1\t0")
+        })?;
+        await_audits(&mut capture).map(|()| capture)
+    });
+    stop_writes(server, writer)?;
+    server.sql("DELETE FROM items WHERE id = -1")?;
+    if let Ok(capture) = &mut capture {
+        capture.expect_copy(server, 0, "SELECT * FROM items")?;
+    }
+    capture.map(drop)
+}
+
+/// No known zone has these offsets.
+pub fn the_offsets_of_the_server(server: &mut Server) -> Result<()> {
+    server.as_root(
+        "INSERT INTO mysql.time_zone VALUES (9000, 'N'); INSERT INTO mysql.time_zone_name VALUES ('Own/Zone', 9000);
+         INSERT INTO mysql.time_zone_transition_type VALUES (9000, 0, 3600, 0, 'A'), (9000, 1, 8400, 1, 'B');
+         INSERT INTO mysql.time_zone_transition VALUES (9000, 1700000007, 1), (9000, 1700200000, 0);
+         SET GLOBAL time_zone = 'Own/Zone'",
+    )?;
+    let outcome = || {
+        let insert = |first: u32| {
+            format!(
+                "SET time_zone = '+00:00'; INSERT INTO stamped SELECT {first} + s, FROM_UNIXTIME(1700000000.123456 + s)
+                 FROM (SELECT 6 AS s UNION SELECT 7 UNION SELECT 199999 UNION SELECT 200000) AS seconds"
+            )
+        };
+        server.sql(&format!(
+            "CREATE TABLE stamped (id int PRIMARY KEY, at timestamp(6) NULL); {}",
+            insert(0)
+        ))?;
+        let columns = [("id", Int32), ("at", Timestamp(Microsecond, None))];
+        let spec = table(server, "stamped", &columns, &[]);
+        let mut capture = Capture::start(vec![spec])?;
+        capture.expect_copy(server, 0, "SELECT * FROM stamped")?;
+        server.sql(&insert(1_000_000))?;
+        capture.expect_copy(server, 0, "SELECT * FROM stamped")
+    };
+    let outcome = outcome();
+    server.as_root("SET GLOBAL time_zone = SYSTEM")?;
+    outcome
+}
+
+/// The readers are given no state and no sink that could apply a cascade.
 pub fn cascades(server: &mut Server) -> Result<()> {
     server.sql(
         "CREATE TABLE owners (id int PRIMARY KEY); INSERT INTO owners VALUES (1), (2), (3), (4), (5);

@@ -4,6 +4,7 @@ mod audits;
 mod binlog;
 mod binlog_history;
 mod capture;
+mod cascades;
 mod gaps;
 mod jobs;
 mod lag;

@@ -19,7 +19,7 @@ use std::task::{Context, Poll, Waker};
 use std::time::Duration;
 use world::{Halt, World};
 
-const SEEDS: Range<u64> = 0..1000;
+const SEEDS: Range<u64> = 0..1200;
 
 /// Runs attempts until the readers have read everything.
 fn run(world: &RefCell<World>) -> Verdict {
@@ -77,7 +77,7 @@ fn every_row_and_change_is_delivered_exactly_once() {
     println!("the seeds that have reached each event: {reached:#?}");
     if seeds() == SEEDS {
         let frequent = reached.values().filter(|seeds| **seeds >= 10);
-        assert_eq!(frequent.count(), 11, "an event has become rare: {reached:#?}");
+        assert_eq!(frequent.count(), 14, "an event has become rare: {reached:#?}");
     }
 }
 
@@ -105,6 +105,10 @@ fn each_seeded_bug_is_caught() {
         LookupBeforeVisible,
         GoneRowEmitted,
         LogReleasedEarly,
+        ComparisonIgnoresUnseen,
+        CascadeMissesRecentRows,
+        CascadeRepeatsOutOfOrder,
+        ChunkSurvivesCascade,
     ] {
         SEEDED.set(Some(bug));
         let catch = |seed| Some((seed, run(&RefCell::new(World::new(seed))).err()?));

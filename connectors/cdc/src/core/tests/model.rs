@@ -53,20 +53,33 @@ pub(super) enum Write {
     /// The old and the new row.
     Row(Option<Row>, Option<Row>),
     Truncate(i64),
+    /// The rows of a table whose body is `parent` get a new one, or else are deleted.
+    Cascade {
+        table: i64,
+        parent: i64,
+        new: Option<i64>,
+    },
+}
+
+/// In a model with cascades, a body is the key of one of so few parents.
+pub(super) const PARENTS: usize = 5;
+
+pub(super) fn cascade(rows: &mut Rows, is_reached: impl Fn(&Row) -> bool, new: Option<i64>) {
+    rows.retain(|_, row| !is_reached(row) || new.map(|new| row.body = new).is_some());
 }
 
 impl Write {
     pub(super) fn table(&self) -> i64 {
         match *self {
             Self::Row(before, after) => table_of(before.or(after).unwrap().key),
-            Self::Truncate(table) => table,
+            Self::Truncate(table) | Self::Cascade { table, .. } => table,
         }
     }
 
     fn locks(&self, key: i64) -> bool {
         match *self {
             Self::Row(before, after) => before.iter().chain(&after).any(|row| row.key == key),
-            Self::Truncate(table) => table == table_of(key),
+            Self::Truncate(table) | Self::Cascade { table, .. } => table == table_of(key),
         }
     }
 
@@ -77,6 +90,9 @@ impl Write {
                 rows.extend(after.map(|row| (row.key, row)));
             }
             Self::Truncate(table) => rows.retain(|key, _| table_of(*key) != table),
+            Self::Cascade { table, parent, new } => {
+                cascade(rows, |row| table_of(row.key) == table && row.body == parent, new);
+            }
         }
     }
 }
@@ -94,6 +110,7 @@ pub(super) struct Model {
     pub versions: Vec<Row>,
     /// Whether a key's place in the index differs from its number's.
     pub is_collated: bool,
+    has_cascades: bool,
     /// With uncommitted writes.
     newest: Rows,
     /// The tables that open queries have locked against `TRUNCATE`.
@@ -101,9 +118,10 @@ pub(super) struct Model {
 }
 
 impl Model {
-    pub(super) fn new(dice: &mut Dice) -> Self {
+    pub(super) fn new(dice: &mut Dice, has_cascades: bool) -> Self {
         let mut model = Self {
             is_collated: dice.one_in(2),
+            has_cascades,
             open: vec![Vec::new()],
             ..Self::default()
         };
@@ -141,7 +159,14 @@ impl Model {
             return;
         }
         let version = self.versions.len() as i64;
-        let body = before.filter(|_| !dice.one_in(3)).map_or(version, |row| row.body);
+        let new_body = if self.has_cascades {
+            dice.below(PARENTS) as i64
+        } else {
+            version
+        };
+        let body = before
+            .filter(|_| !dice.one_in(3))
+            .map_or(new_body, |row| row.body);
         let is_deleted = before.is_some() && dice.one_in(4);
         let after = (!is_deleted).then_some(Row {
             key: new_key,
@@ -193,6 +218,23 @@ impl Model {
             Write::Truncate(table).apply(&mut self.newest);
             self.append(vec![Write::Truncate(table)]);
         }
+    }
+
+    /// Deletes or renumbers some parents in one transaction, unless that would wait for a lock.
+    pub(super) fn change_parents(&mut self, dice: &mut Dice) {
+        let table = dice.pick(&[0, 0, 1]);
+        if self.locking(None).any(|write| write.table() == table) {
+            return;
+        }
+        let mut writes = Vec::new();
+        for _ in 0..=dice.below(3) {
+            let [parent, new] = [(); 2].map(|()| dice.below(PARENTS) as i64);
+            let new = Some(new).filter(|new| *new != parent && !dice.one_in(3));
+            let write = Write::Cascade { table, parent, new };
+            write.apply(&mut self.newest);
+            writes.push(write);
+        }
+        self.append(writes);
     }
 
     /// Waits for a `TRUNCATE` of the table, and keeps the next one out until the result is dropped.

@@ -4,6 +4,7 @@ use super::model::{Row, TABLES, Write};
 use super::reader::{COLUMNS, Offset, integer, name_of, number_of};
 use super::world::{Halt, REFUSAL, World};
 use crate::core::audit::{CountOutcome, CountedRows};
+use crate::core::cascade::LoggedCascade;
 use crate::core::database::{CdcDatabase, CdcHost, CdcScan};
 use crate::core::error::{CdcError, CdcResult};
 use crate::core::feed::TableFeed;
@@ -17,8 +18,9 @@ use crate::core::shape::{
     ChunkKey, ChunkKeyColumn, ChunkKeyOrder, ChunkKeySorting, SourceColumn, SourceTableName, SourceValueKind,
     TableShape,
 };
-use crate::core::subscription::{CdcDelivery, CdcReaderStatus, CdcSubscription};
+use crate::core::subscription::{CdcDelivery, CdcReaderStatus, CdcSubscription, DELIVERIES_MAX};
 use crate::core::table::{CdcStartup, CdcTable};
+use holdfast_dataflow::cascade::{CascadeAction, SinkCascade};
 use holdfast_dataflow::connector::ConnectorError;
 use holdfast_dataflow::resnapshot::WrittenRows;
 use std::cell::{RefCell, RefMut};
@@ -26,8 +28,6 @@ use std::collections::VecDeque;
 use std::convert::Infallible;
 use std::rc::Rc;
 use std::time::Duration;
-
-const QUEUED_MAX: usize = 2;
 
 /// One attempt's access to the world.
 #[derive(Clone, Copy)]
@@ -90,7 +90,7 @@ impl CdcHost<Offset> for Port<'_> {
             batch_rows: world.scenario.batch_rows,
             completed_checkpoints: reader.checkpoints.completed,
             is_drained: reader.queue.is_empty(),
-            is_backpressured: reader.queue.len() == QUEUED_MAX,
+            is_backpressured: reader.queue.len() == DELIVERIES_MAX,
             truncates_sinks: reader.is_plain_copy(),
         }
     }
@@ -103,6 +103,9 @@ impl CdcHost<Offset> for Port<'_> {
         world
             .reached
             .extend(delivery.position.is_none().then_some("rows without a position"));
+        world
+            .reached
+            .extend(delivery.cascades.is_some().then_some("a cascade in state"));
         world.readers[reader].queue.push_back(delivery);
     }
 
@@ -120,6 +123,14 @@ impl CdcHost<Offset> for Port<'_> {
             Ok(true) => Ok(()),
             _ => Err(ConnectorError::data("it has other rows".to_owned())),
         }
+    }
+
+    async fn cascade_sinks(&self, reader: usize, request: SinkCascade) -> Result<Vec<u64>, ConnectorError> {
+        self.step().await;
+        self.world().reached.insert("a cascade in a sink");
+        let deleted = self.world().readers[reader].cascade_sink(&request);
+        self.step().await;
+        Ok(deleted)
     }
 }
 
@@ -228,7 +239,21 @@ impl<'w> CdcDatabase for Database<'w> {
     /// Raises false alarms, which the audit or a resnapshot must dismiss.
     async fn check_tables(&mut self, feeds: &mut [&mut TableFeed<'_, Offset>]) -> CdcResult<Option<View>> {
         let mut world = self.port.call().await?;
+        if world.scenario.has_cascades {
+            return Ok(None);
+        }
         if !world.scenario.has_exact_views {
+            for feed in feeds.iter_mut().filter(|feed| feed.position.checksums.is_some()) {
+                let name = feed
+                    .shapes
+                    .keys()
+                    .next()
+                    .cloned()
+                    .filter(|_| world.dice.one_in(2));
+                if let Some(name) = name {
+                    feed.suspect(&name, SuspectedEffect::Any, "was suspected".to_owned());
+                }
+            }
             return Ok(None);
         }
         for feed in feeds {
@@ -352,7 +377,10 @@ impl CdcScan for Scan<'_> {
         after: Option<&ChunkKey>,
         rows: usize,
     ) -> CdcResult<()> {
-        let world = self.port.call().await?;
+        let mut world = self.port.call().await?;
+        if table.key.is_empty() && world.scenario.keyless_table != Some(number_of(&table.name)) {
+            world.reached.insert("a checksum");
+        }
         let after = after.map(|key| world.model.rank(integer(&key[0])));
         let later = self
             .rows
@@ -432,6 +460,16 @@ impl ChangeLog<Database<'_>> for Log<'_> {
         self.sent += 1;
         let (change, table) = (&mut self.change, &self.tables[write.table() as usize]);
         change.transaction = self.boundary;
+        if let Write::Cascade { parent, new, .. } = *write {
+            let action = new.map_or(CascadeAction::Delete, |new| CascadeAction::Set([new; 2]));
+            return Ok(ChangeLogEvent::Cascade(Box::new(LoggedCascade {
+                table: table.name.clone(),
+                columns: ["body".to_owned(), "body".to_owned()],
+                required: Vec::new(),
+                changes: vec![([parent; 2], action)],
+                cause: "when a parent was changed".to_owned(),
+            })));
+        }
         let Write::Row(before, after) = *write else {
             let how = "was emptied by TRUNCATE".to_owned();
             return Ok(ChangeLogEvent::Unlogged(

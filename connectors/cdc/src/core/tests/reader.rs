@@ -1,6 +1,7 @@
 //! A table's reader and what comes after it, with the oracle: each delivery is compared with the model's history.
 
-use super::model::{Dice, Model, Row, Rows, TABLES, Write, table_of};
+use super::model::{Dice, Model, Row, Rows, TABLES, Write, cascade, table_of};
+use super::world::Scenario;
 use crate::core::position::{CdcCatalog, CdcPosition, LogPosition};
 use crate::core::shape::SourceTableName;
 use crate::core::subscription::{CdcDelivery, CheckpointTrail};
@@ -9,6 +10,7 @@ use arrow::array::{Array, AsArray};
 use arrow::datatypes::{DataType, Int64Type};
 use holdfast_base::testing::test_table;
 use holdfast_common::loss::LossId;
+use holdfast_dataflow::cascade::{CascadeAction, CascadeBatch, CascadeRoute, CascadeRoutes, SinkCascade};
 use holdfast_dataflow::connector::RowKind;
 use holdfast_dataflow::resnapshot::{ResnapshotEffect, SnapshotMarker, WrittenRows};
 use holdfast_sql_client::SqlDialect;
@@ -43,6 +45,10 @@ impl LogPosition for Offset {
 
     fn retention_offset(&self) -> u64 {
         self.0 as u64
+    }
+
+    fn referring_columns(&self, _: &CdcTable) -> Vec<&str> {
+        vec!["body"]
     }
 }
 
@@ -94,20 +100,15 @@ pub(super) struct Reader {
     pub state: ReaderState,
     /// The table of a plain copy. It is written at once, and keeps the rows of failed attempts.
     sink: Rows,
-    /// Whether values come from the table, which may be ahead of the log. Rows are then right only in the end.
+    /// Whether values come from the table, which may be ahead of the log, or from cascades. Rows are then right only in the end.
     looks_up: bool,
+    has_cascades: bool,
     /// A resnapshot emits such a table as its query saw it, and then the later changes once more.
     keyless_table: Option<i64>,
 }
 
 impl Reader {
-    pub(super) fn new(
-        index: usize,
-        effect: ResnapshotEffect,
-        looks_up: bool,
-        keyless_table: Option<i64>,
-        dice: &mut Dice,
-    ) -> Self {
+    pub(super) fn new(index: usize, effect: ResnapshotEffect, scenario: Scenario, dice: &mut Dice) -> Self {
         let pattern = dice.pick(&["t0", "t0", "t0", "t1", "t[01]", "t[0-2]"]);
         let is_keyed = effect != ResnapshotEffect::Duplicates;
         let options = [
@@ -139,13 +140,39 @@ impl Reader {
             checkpoints: CheckpointTrail::default(),
             state: ReaderState::default(),
             sink: Rows::new(),
-            looks_up,
-            keyless_table,
+            looks_up: scenario.omits_unchanged_bodies || scenario.has_cascades,
+            has_cascades: scenario.has_cascades,
+            keyless_table: scenario.keyless_table,
         }
     }
 
     pub(super) fn is_plain_copy(&self) -> bool {
         self.table.resnapshot == ResnapshotEffect::Overwrites
+    }
+
+    pub(super) fn cascade_routes(&self) -> CascadeRoutes {
+        let route = vec![CascadeRoute::unchanged(COLUMNS.len())];
+        match self.is_plain_copy() {
+            true => CascadeRoutes {
+                state: Vec::new(),
+                sinks: route,
+            },
+            false => CascadeRoutes {
+                state: route,
+                sinks: Vec::new(),
+            },
+        }
+    }
+
+    /// Returns the hashes of the deleted keys, as `jdbc` does. The model's sink has no other writer.
+    pub(super) fn cascade_sink(&mut self, request: &SinkCascade) -> Vec<u64> {
+        let before: Vec<i64> = self.sink.keys().copied().collect();
+        apply_cascades(&mut self.sink, &request.batch, &BTreeSet::new());
+        before
+            .iter()
+            .filter(|key| !self.sink.contains_key(key))
+            .map(key_hash)
+            .collect()
     }
 
     /// Whether its user has accepted that deleted rows stay in the sink.
@@ -179,6 +206,9 @@ impl Reader {
             }
         }
         let state = &mut self.state;
+        if let Some(batch) = &delivery.cascades {
+            apply_cascades(&mut state.rows, batch, &state.stale);
+        }
         match delivery.marker {
             Some(SnapshotMarker::Begin) => state.stale = state.rows.keys().copied().collect(),
             Some(SnapshotMarker::End) if self.table.resnapshot == ResnapshotEffect::Differences => {
@@ -285,7 +315,9 @@ impl Reader {
     pub(super) fn check_result(&self, model: &Model) -> Verdict {
         let rows = self.tables.iter().flat_map(|table| model.query(*table));
         let expected = rows.map(|row| (row.key, row)).collect();
-        self.compare("the final state", &self.state.rows, &expected)?;
+        if !(self.has_cascades && self.is_plain_copy()) {
+            self.compare("the final state", &self.state.rows, &expected)?;
+        }
         match self.is_plain_copy() {
             true => self.compare("the sink", &self.sink, &expected),
             false => Ok(()),
@@ -294,8 +326,7 @@ impl Reader {
 
     /// Empties the sink as `jdbc` does. Returns false if it refuses, for which the job must have given a reason.
     pub(super) fn truncate_sink(&mut self, written: &WrittenRows) -> Result<bool, String> {
-        let hash = |key: &i64| holdfast_jdbc::key_hash::of([Some(key.to_string().as_bytes())].into_iter());
-        let sum = self.sink.keys().map(hash).fold(0, u64::wrapping_add);
+        let sum = self.sink.keys().map(key_hash).fold(0, u64::wrapping_add);
         let has_keys = written.keys.as_ref().is_some_and(|keys| keys.sum == sum);
         if self.sink.is_empty() || self.sink.len() as u64 == written.count && has_keys {
             self.sink.clear();
@@ -307,6 +338,24 @@ impl Reader {
             self.sink.keys()
         );
         Ok(false)
+    }
+}
+
+fn key_hash(key: &i64) -> u64 {
+    holdfast_jdbc::key_hash::of([Some(key.to_string().as_bytes())].into_iter())
+}
+
+fn apply_cascades(rows: &mut Rows, batch: &CascadeBatch, stale: &BTreeSet<i64>) {
+    for own in batch.cascades() {
+        let new = match own.action {
+            CascadeAction::Set(key) => Some(key[0]),
+            CascadeAction::Delete | CascadeAction::SetNull => None,
+        };
+        cascade(
+            rows,
+            |row| row.body == own.referenced[0] && !stale.contains(&row.key),
+            new,
+        );
     }
 }
 

@@ -16,12 +16,16 @@ use std::sync::Arc;
 
 /// A run that takes this many steps after the last write and fault is stuck.
 const QUIET_STEPS_MAX: usize = 20_000;
+/// One of so many seeds has cascades.
+const CASCADE_SEED_PERIOD: u64 = 5;
 /// An error of the database that counts as permanent, and is gone at the next call.
 pub(super) const REFUSAL: &str = "the server refuses the query";
 
 /// What a seed decides about its database, and how often things happen: once in so many steps.
 #[derive(Clone, Copy)]
 pub(super) struct Scenario {
+    /// Whether the bodies are a foreign key whose actions are not logged.
+    pub has_cascades: bool,
     /// Whether a query tells exactly which transactions it sees, or only some of them.
     pub has_exact_views: bool,
     /// Whether the log has only the key of an old row.
@@ -41,9 +45,10 @@ pub(super) struct Scenario {
 }
 
 impl Scenario {
-    fn new(dice: &mut Dice) -> Self {
-        let logs_only_keys = dice.one_in(3);
+    fn new(dice: &mut Dice, has_cascades: bool) -> Self {
+        let logs_only_keys = dice.one_in(3) && !has_cascades;
         Self {
+            has_cascades,
             has_exact_views: dice.one_in(2),
             logs_only_keys,
             omits_unchanged_bodies: logs_only_keys && dice.one_in(2),
@@ -90,25 +95,16 @@ pub(super) struct World {
 impl World {
     pub(super) fn new(seed: u64) -> Self {
         let mut dice = Dice::new(seed);
-        let scenario = Scenario::new(&mut dice);
-        let effects: &[_] = match scenario.logs_only_keys {
+        let scenario = Scenario::new(&mut dice, seed % CASCADE_SEED_PERIOD == 4);
+        let effects: &[_] = match scenario.logs_only_keys || scenario.has_cascades {
             true => &[Differences, Overwrites],
             false => &[Duplicates, Differences, Overwrites],
         };
-        let looks_up = scenario.omits_unchanged_bodies;
-        let reader = |index| {
-            Reader::new(
-                index,
-                dice.pick(effects),
-                looks_up,
-                scenario.keyless_table,
-                &mut dice,
-            )
-        };
+        let reader = |index| Reader::new(index, dice.pick(effects), scenario, &mut dice);
         let readers = (0..1 + seed as usize % 3).map(reader).collect();
         Self {
             scenario,
-            model: Model::new(&mut dice),
+            model: Model::new(&mut dice, scenario.has_cascades),
             dice,
             readers,
             running: 1,
@@ -153,7 +149,11 @@ impl World {
         if !is_busy || dice.one_in(scenario.reveal_period) {
             model.reveal(dice);
         }
-        if is_busy && dice.one_in(scenario.truncate_period) {
+        if scenario.has_cascades {
+            if is_busy && dice.one_in(3) {
+                model.change_parents(dice);
+            }
+        } else if is_busy && dice.one_in(scenario.truncate_period) {
             let table = dice.below(TABLES as usize) as i64;
             // Such a job could only start again without its state.
             let stops =
@@ -236,8 +236,13 @@ impl World {
         let loss = LossId::named_in(&text);
         if let Some((index, loss)) = stopped.zip(loss) {
             let reader = &mut self.readers[index];
-            let has_cause =
-                text.contains("emptied by TRUNCATE") || text.contains("must skip a part of the log");
+            let causes = [
+                "emptied by TRUNCATE",
+                "must skip a part of the log",
+                "was suspected",
+                "when a parent",
+            ];
+            let has_cause = causes.iter().any(|cause| text.contains(cause));
             if !(has_cause || reader.may_keep_rows()) || !reader.accepted_losses.insert(loss) {
                 return Err(text);
             }
@@ -282,7 +287,9 @@ impl World {
                 _ => None,
             });
             let warnings = Arc::new(Warnings::accepting(reader.accepted_losses.clone()));
-            subscriptions.push(CdcSubscription::new(reader.table.clone(), position, warnings));
+            let mut subscription = CdcSubscription::new(reader.table.clone(), position, warnings);
+            subscription.cascade_routes = self.scenario.has_cascades.then(|| reader.cascade_routes());
+            subscriptions.push(subscription);
         }
         subscriptions
     }

@@ -10,13 +10,6 @@ use crate::core::table::CdcTable;
 use crate::declared::reformatted_column;
 use std::sync::Arc;
 
-/// Whether a table has the name that `gh-ost`, `pt-online-schema-change`, Spirit or LHM gives its altered copy of `original`.
-fn is_migrated_copy(copy: &SourceTableName, original: &SourceTableName) -> bool {
-    let is_marked =
-        copy.table.starts_with('_') && (copy.table.ends_with("_gho") || copy.table.ends_with("_new"));
-    (is_marked || copy.table.starts_with("lhmn_")) && copy.table.contains(&original.table)
-}
-
 impl BinlogDecoder {
     /// Whether the answer to [`ChangeLogEvent::NeedsColumns`] must be the layout at the cursor. Otherwise the current one is
     /// enough, for what a statement has left open.
@@ -124,9 +117,8 @@ impl BinlogDecoder {
             }
             if self.is_captured(new) {
                 if pairs[..index].iter().any(|(earlier, _)| earlier == new) {
-                    let is_migration = is_migrated_copy(old, new);
                     let how = format!("was replaced with {old} by RENAME");
-                    self.report_unlogged(new, UnloggedEffect::Replaced { is_migration }, &how);
+                    self.report_unlogged(new, UnloggedEffect::Replaced, &how);
                 } else {
                     self.report_unlogged(new, UnloggedEffect::AddedRows, "got its name by RENAME");
                 }

@@ -1,7 +1,7 @@
 //! Reports what a write of one table may have done to the captured ones: through foreign keys, and in statement format also
 //! through triggers, views and stored functions. Pure.
 
-use super::super::cascades::{Cascade, CascadingKey, ParentChange};
+use super::super::cascades::{CascadingKey, ParentChange, ParentRows};
 use super::super::tokens::{is_word, tokens};
 use super::super::transaction::HeldEvent;
 use super::{BinlogDecoder, MappedTable, code, rows_of};
@@ -62,10 +62,14 @@ impl BinlogDecoder {
     }
 
     /// Holds what changes of a table do through foreign keys. A rollback undoes that like the changes themselves.
-    pub(super) fn cascade(&mut self, parent: &SourceTableName, changes: Vec<ParentChange>) {
-        for Cascade { table, effect, how } in self.cascading_keys.follow(parent, changes) {
-            if self.is_captured(&table) {
-                let event = ChangeLogEvent::Unlogged(table, effect, how);
+    pub(super) fn hold_cascades(&mut self, cascades: Vec<ChangeLogEvent>) {
+        for event in cascades {
+            let is_captured = match &event {
+                ChangeLogEvent::Unlogged(table, ..) => self.is_captured(table),
+                ChangeLogEvent::Cascade(cascade) => self.is_captured(&cascade.table),
+                _ => false,
+            };
+            if is_captured {
                 self.held.push(HeldEvent::UnreadableRows(Box::new(event)), &[]);
             }
         }
@@ -84,11 +88,37 @@ impl BinlogDecoder {
             .filter(|_| has("UPDATE"));
         let mut changes: Vec<_> = updated.cloned().map(ParentChange::Updated).collect();
         changes.extend((has("DELETE") || has("REPLACE")).then_some(ParentChange::Deleted));
-        self.cascade(table, changes);
+        self.hold_cascades(self.cascading_keys.follow(table, &changes, None));
     }
 
-    /// The changes of a rows event that can cascade. `body` begins with the event's flags.
-    pub(super) fn parent_changes(
+    /// What a rows event does through foreign keys. `body` begins with the event's flags.
+    pub(super) fn cascades_of(
+        &self,
+        mapped: &MappedTable,
+        kind: u8,
+        operation: RowOperation,
+        body: LogBytes<'_>,
+    ) -> Vec<ChangeLogEvent> {
+        let changes = self.parent_changes(mapped, kind, operation, body);
+        if changes.is_empty() {
+            return Vec::new();
+        }
+        let is_readable = kind != code::PARTIAL_UPDATE_ROWS && kind < code::COMPRESSED_ROWS_FIRST;
+        let parents = match mapped {
+            MappedTable::Read(table) if is_readable => rows_of(kind, body)
+                .and_then(|rows| table.integer_rows(rows, operation == RowOperation::Update))
+                .map(|rows| ParentRows {
+                    columns: &table.logged.columns,
+                    rows,
+                }),
+            _ => None,
+        };
+        self.cascading_keys
+            .follow(mapped.name(), &changes, parents.as_ref())
+    }
+
+    /// The changes of a rows event that can cascade.
+    fn parent_changes(
         &self,
         mapped: &MappedTable,
         kind: u8,

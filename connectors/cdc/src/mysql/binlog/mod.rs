@@ -532,9 +532,9 @@ impl BinlogDecoder {
         self.tables.iter().any(|table| table.matches(name))
     }
 
-    /// Whether the job needs a table's columns: for its rows, or to see which of its updates cascade.
+    /// Whether the job needs a table's columns: for its rows, or to see how its changes cascade.
     fn needs_layout(&self, name: &SourceTableName) -> bool {
-        self.is_captured(name) || self.cascading_keys.updated_columns(name).next().is_some()
+        self.is_captured(name) || self.cascading_keys.has_parent(name)
     }
 
     fn map_table(&mut self, id: u64, body: &[u8], may_ask: bool) -> Option<()> {
@@ -562,10 +562,8 @@ impl BinlogDecoder {
     fn rows(&mut self, kind: u8, operation: RowOperation, mut body: LogBytes<'_>) -> Option<()> {
         let id = body.little(6)?;
         if let Some((_, mapped)) = self.mapped.get(&id) {
-            let changes = self.parent_changes(mapped, kind, operation, body);
-            if !changes.is_empty() {
-                self.cascade(&mapped.name().clone(), changes);
-            }
+            let cascades = self.cascades_of(mapped, kind, operation, body);
+            self.hold_cascades(cascades);
         }
         let Some((_, mapped)) = self.mapped.get(&id) else {
             return Some(());
