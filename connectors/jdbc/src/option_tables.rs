@@ -23,7 +23,7 @@ pub(crate) const JDBC: OptionTable = option_table! { "jdbc":
     Used ["sink.truncate.enabled"],
         "By default, the `TRUNCATE` of a CDC source empties this table if it has exactly the keys that the job has written. \
         `true` declares that the table has no other writer, so the number of rows suffices for keys that cannot be compared. \
-        `false` never empties the table.";
+        `false` never empties the table, and refuses the [cascades](mysql-cdc.md#cascades) of MySQL.";
     Used ["sink.parallelism"] = "The job's parallelism", "The number of sink subtasks. Each has one connection.";
     Used ["scan.partition.column", "scan.partition.num", "scan.partition.lower-bound", "scan.partition.upper-bound"],
         "Split a scan into ranges of a numeric column, which subtasks read in parallel. As in Flink, rows with NULL or \
