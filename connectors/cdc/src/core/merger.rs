@@ -296,10 +296,11 @@ impl<'a, K: LogKind> TableMerger<'a, K> {
             }
             // A cascade finds a sink's rows by the parents to which they refer.
             let has_other_parent = |name: &str| {
-                find_column(&logged.columns, name)
-                    .is_some_and(|at| change.before.value(at) != change.after.value(at))
+                after_kind == Some(RowKind::Insert)
+                    || find_column(&logged.columns, name)
+                        .is_some_and(|at| change.before.value(at) != change.after.value(at))
             };
-            if after_kind == Some(RowKind::UpdateAfter)
+            if after_kind.is_some()
                 && self.feed.cascaded_columns().into_iter().any(has_other_parent)
                 && route.projection.missing.is_empty()
             {
@@ -462,6 +463,8 @@ impl<'a, K: LogKind> TableMerger<'a, K> {
     /// Gives the undecided rows their kinds, and withholds those that the snapshot has not passed.
     pub(super) fn decide(&mut self, are_passed: &[bool]) {
         let forwards = self.forwards_retractions();
+        // A repeated cascade may have given a failed attempt's row another parent, so that a later one would miss it.
+        let forwards_new_rows = forwards && !self.feed.cascaded_columns().is_empty();
         let mut partner_before = None;
         let mut added = 0;
         for (index, undecided) in std::mem::take(&mut self.undecided).into_iter().enumerate() {
@@ -483,6 +486,7 @@ impl<'a, K: LogKind> TableMerger<'a, K> {
                 (true, true) => Some(RowKind::Delete),
                 (true, false) => Some(RowKind::Insert),
                 (false, true) if forwards => Some(RowKind::Delete),
+                (false, false) if forwards_new_rows => Some(RowKind::Delete),
                 (false, _) => None,
             };
             match self.cursor.as_mut().and_then(|cursor| cursor.withheld.as_mut()) {

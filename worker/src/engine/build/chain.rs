@@ -24,7 +24,7 @@ use holdfast_common::limits::HELD_CHANGES_INTERVAL;
 use holdfast_common::plan_rules::PlanRelease;
 use holdfast_dataflow::cascade::{CascadeTargets, SinkCascade};
 use holdfast_dataflow::compatibility::{OperatorMapping, StateHistory, StateMapping};
-use holdfast_dataflow::connector::{SinkContext, SourceContext, SourceReader, SplitState};
+use holdfast_dataflow::connector::{ConnectorError, SinkContext, SourceContext, SourceReader, SplitState};
 use holdfast_dataflow::corrected_expressions::corrected_retraction_loss;
 use holdfast_dataflow::expr::CurrentWatermark;
 use holdfast_dataflow::graph::{OperatorNode, Vertex};
@@ -166,7 +166,7 @@ impl TaskBuilder<'_> {
                 for ((sink, _, context), route) in sinks.iter().zip(&sink_routes) {
                     deleted = sink.cascade(&route.request(request)?, context)?;
                 }
-                Ok(deleted)
+                Ok::<_, ConnectorError>(deleted)
             });
             reader.apply_cascades_with(CascadeTargets {
                 routes,
