@@ -4,7 +4,7 @@
 //! log leave a difference that no later change, `VACUUM` or `ANALYZE` removes. So an equal number rules out a change that can
 //! only add rows, or only remove them. Any other change needs a checksum (`checksum.rs`), or is a gap.
 
-use super::checksum::{RowChecksum, TableTag};
+use super::checksum::{TableTag, ValueChecksum};
 use super::error::CdcResult;
 use super::feed::TableFeed;
 use super::gap::LogGap;
@@ -41,12 +41,12 @@ pub(super) fn next_table<L: LogPosition>(feed: &TableFeed<'_, L>) -> Option<Sour
 }
 
 /// The suspected changes of one table.
-pub(super) struct Suspicion {
+pub(super) struct TableSuspicion {
     table: SourceTableName,
     changes: Vec<SuspectedChange>,
 }
 
-impl Suspicion {
+impl TableSuspicion {
     pub(super) fn of<L: LogPosition>(feed: &TableFeed<'_, L>, name: &SourceTableName) -> Self {
         let all = feed.position.suspected.iter();
         Self {
@@ -130,11 +130,11 @@ impl Suspicion {
     pub(super) fn judge_checksum<L: LogPosition>(
         &self,
         feed: &mut TableFeed<'_, L>,
-        found: RowChecksum,
-    ) -> CdcResult<RowChecksum> {
+        found: ValueChecksum,
+    ) -> CdcResult<ValueChecksum> {
         let Some(own) = feed.position.checksums.as_ref().map(|sums| sums.of(&self.table)) else {
             self.presume(feed, "the log lacks the old values of some rows")?;
-            return Ok(RowChecksum::default());
+            return Ok(ValueChecksum::default());
         };
         if found.rows != own.rows {
             self.confirm_by_count(feed, found.rows, own.rows)?;
@@ -148,7 +148,7 @@ impl Suspicion {
     }
 
     /// Ends the suspicion in a position. The next comparison must not find an accepted `difference` again.
-    pub(super) fn settle<L: LogPosition>(&self, position: &mut CdcPosition<L>, difference: RowChecksum) {
+    pub(super) fn settle<L: LogPosition>(&self, position: &mut CdcPosition<L>, difference: ValueChecksum) {
         position.suspected.retain(|change| change.table != self.table);
         if let Some(checksums) = &mut position.checksums {
             checksums.add(TableTag::of(&self.table), difference);

@@ -66,22 +66,22 @@ pub(super) fn contributions(
     table: &CdcTable,
     rows: &RecordBatch,
     kinds: &[RowKind],
-) -> impl Iterator<Item = RowChecksum> {
+) -> impl Iterator<Item = ValueChecksum> {
     let hashes = hash_rows(rows, stored_fields(table)).into_iter();
     hashes.zip(kinds).map(|(sum, kind)| {
-        let row = RowChecksum { rows: 1, sum };
+        let row = ValueChecksum { rows: 1, sum };
         if kind.is_accumulate() { row } else { row.negated() }
     })
 }
 
 /// The number of some rows, and the wrapping sum of their hashes.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) struct RowChecksum {
+pub(crate) struct ValueChecksum {
     pub rows: i64,
     sum: u64,
 }
 
-impl RowChecksum {
+impl ValueChecksum {
     pub(super) fn add(&mut self, other: Self) {
         self.rows += other.rows;
         self.sum = self.sum.wrapping_add(other.sum);
@@ -100,7 +100,7 @@ impl RowChecksum {
 pub(crate) struct TableChecksums {
     /// A hash of the names of the hashed columns.
     columns: u64,
-    tables: BTreeMap<TableTag, RowChecksum>,
+    tables: BTreeMap<TableTag, ValueChecksum>,
 }
 
 impl TableChecksums {
@@ -118,11 +118,11 @@ impl TableChecksums {
         self.columns == Self::new(table).columns
     }
 
-    pub(super) fn of(&self, name: &SourceTableName) -> RowChecksum {
+    pub(super) fn of(&self, name: &SourceTableName) -> ValueChecksum {
         self.tables.get(&TableTag::of(name)).copied().unwrap_or_default()
     }
 
-    pub(super) fn add(&mut self, table: TableTag, rows: RowChecksum) {
+    pub(super) fn add(&mut self, table: TableTag, rows: ValueChecksum) {
         self.tables.entry(table).or_default().add(rows);
     }
 }

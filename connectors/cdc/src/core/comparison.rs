@@ -4,7 +4,7 @@
 //! rows. Where a view cannot tell whether it sees a change, the change replaces the row of its key, as in a chunk.
 
 use super::bugs::CdcBug;
-use super::checksum::{RowChecksum, contributions};
+use super::checksum::{ValueChecksum, contributions};
 use super::chunk::{ChunkCursor, ChunkQuery};
 use super::database::{CdcDatabase, CdcHost, CdcScan};
 use super::error::CdcResult;
@@ -92,7 +92,7 @@ impl<V> UnseenChanges<V> {
 }
 
 /// Adds rows to a checksum, and removes them.
-fn add_rows(checksum: &mut RowChecksum, rows: &mut ChangeRows, table: &CdcTable) -> CdcResult<()> {
+fn add_rows(checksum: &mut ValueChecksum, rows: &mut ChangeRows, table: &CdcTable) -> CdcResult<()> {
     if let Some((batch, kinds)) = rows.take_batch(table)? {
         contributions(table, &batch, &kinds).for_each(|row| checksum.add(row));
     }
@@ -107,13 +107,13 @@ pub(super) struct ChecksumRead<'f, 'a, D: CdcDatabase, H> {
 
 impl<D: CdcDatabase, H: CdcHost<D::Position>> ChecksumRead<'_, '_, D, H> {
     /// `None` if it must wait for commits, or for a pause in the writes of a table without a key.
-    pub(super) async fn run(mut self, name: &SourceTableName) -> CdcResult<Option<RowChecksum>> {
+    pub(super) async fn run(mut self, name: &SourceTableName) -> CdcResult<Option<ValueChecksum>> {
         let mut scan = self.follower.database.open_scan().await?;
         self.follower.catch_up().await?;
         let mut must_see = self.transactions_so_far();
         for _ in 0..TRIES_MAX {
             let Some(shape) = self.follower.database.describe(name).await? else {
-                return Ok(Some(RowChecksum::default()));
+                return Ok(Some(ValueChecksum::default()));
             };
             let merger = &self.follower.mergers[self.index];
             let query = ChunkCursor::<D::Transaction>::new(&merger.feed.table, shape, &merger.zone)?.query;
@@ -149,7 +149,7 @@ impl<D: CdcDatabase, H: CdcHost<D::Position>> ChecksumRead<'_, '_, D, H> {
         scan: &mut D::Scan,
         query: Rc<ChunkQuery>,
         view: D::View,
-    ) -> CdcResult<Option<RowChecksum>> {
+    ) -> CdcResult<Option<ValueChecksum>> {
         let merger = &mut self.follower.mergers[self.index];
         let table = merger.feed.table.clone();
         let suspicions = merger.feed.position.suspected.len();
@@ -170,7 +170,7 @@ impl<D: CdcDatabase, H: CdcHost<D::Position>> ChecksumRead<'_, '_, D, H> {
         let Some(replaced) = unseen.resolve() else {
             return Ok(None);
         };
-        let mut checksum = RowChecksum::default();
+        let mut checksum = ValueChecksum::default();
         let mut rows = unseen.rows;
         let unordered = TableShape {
             key: Vec::new(),

@@ -1,9 +1,9 @@
 //! A session is one set of connections to a database. It checks the tables, opens the log at the oldest of their positions,
 //! and then alternates between the log and the chunks of their snapshots. The next session continues after its last deliveries.
 
-use super::audit::{self, CountOutcome, Suspicion};
+use super::audit::{self, CountOutcome, TableSuspicion};
 use super::bugs::CdcBug;
-use super::checksum::RowChecksum;
+use super::checksum::ValueChecksum;
 use super::comparison::ChecksumRead;
 use super::database::{CdcDatabase, CdcHost};
 use super::error::{CdcError, CdcResult};
@@ -37,7 +37,7 @@ pub(crate) struct CaptureSettings<'a> {
     pub reconnect_timeout: Duration,
 }
 
-enum SessionEnd {
+enum CaptureEnd {
     /// There is no log, and the snapshots are complete.
     Finished,
     /// A muted table must read the log again from its last delivery.
@@ -72,8 +72,8 @@ pub(crate) async fn capture<D: CdcDatabase>(
             outcome
         };
         let error = match outcome.await {
-            Ok(SessionEnd::Finished) => return Ok(()),
-            Ok(SessionEnd::Rewinds) => continue,
+            Ok(CaptureEnd::Finished) => return Ok(()),
+            Ok(CaptureEnd::Rewinds) => continue,
             Err(error) => error,
         };
         // A new session would repeat the rows that were delivered without a position.
@@ -215,7 +215,7 @@ impl<'a, D: CdcDatabase, H: CdcHost<D::Position>> CaptureSession<'a, D, H> {
         self.follower.mergers.iter().any(|merger| merger.cursor.is_some())
     }
 
-    async fn run(mut self) -> CdcResult<SessionEnd> {
+    async fn run(mut self) -> CdcResult<CaptureEnd> {
         let host = self.follower.host;
         self.follower.check_captured().await?;
         for index in 0..self.follower.mergers.len() {
@@ -238,7 +238,7 @@ impl<'a, D: CdcDatabase, H: CdcHost<D::Position>> CaptureSession<'a, D, H> {
                 match Box::pin(self.audit()).await? {
                     AuditProgress::Decided => {}
                     AuditProgress::Postponed => may_audit = false,
-                    AuditProgress::Rewinds => return Ok(SessionEnd::Rewinds),
+                    AuditProgress::Rewinds => return Ok(CaptureEnd::Rewinds),
                 }
             }
             if self.has_snapshot() {
@@ -280,7 +280,7 @@ impl<'a, D: CdcDatabase, H: CdcHost<D::Position>> CaptureSession<'a, D, H> {
                 .await?;
             }
         }
-        Ok(SessionEnd::Finished)
+        Ok(CaptureEnd::Finished)
     }
 
     /// Begins the resnapshots that are requested, and ends those that are read.
@@ -319,9 +319,9 @@ impl<'a, D: CdcDatabase, H: CdcHost<D::Position>> CaptureSession<'a, D, H> {
         let merger = &mut follower.mergers[index];
         // No count decides these any more.
         while let Some(change) = merger.feed.position.suspected.first() {
-            let suspicion = Suspicion::of(&merger.feed, &change.table);
+            let suspicion = TableSuspicion::of(&merger.feed, &change.table);
             suspicion.presume(&mut merger.feed, "a resnapshot deletes no rows from a sink")?;
-            suspicion.settle(&mut merger.feed.position, RowChecksum::default());
+            suspicion.settle(&mut merger.feed.position, ValueChecksum::default());
         }
         let names = matching.iter().map(|shape| shape.name.clone()).collect();
         merger.feed.position.begin_resnapshot(names);
@@ -340,11 +340,11 @@ impl<'a, D: CdcDatabase, H: CdcHost<D::Position>> CaptureSession<'a, D, H> {
             while let Some(name) = audit::next_table(&self.follower.mergers[index].feed) {
                 let feed = &self.follower.mergers[index].feed;
                 let may_have_checksum = feed.is_muted || feed.position.checksums.is_some();
-                let progress = match may_have_checksum && Suspicion::of(feed, &name).has(SuspectedEffect::Any)
-                {
-                    true => self.compare_checksums(index, &name).await?,
-                    false => self.compare_counts(index, &name).await?,
-                };
+                let progress =
+                    match may_have_checksum && TableSuspicion::of(feed, &name).has(SuspectedEffect::Any) {
+                        true => self.compare_checksums(index, &name).await?,
+                        false => self.compare_counts(index, &name).await?,
+                    };
                 if !matches!(progress, AuditProgress::Decided) {
                     return Ok(progress);
                 }
@@ -372,16 +372,15 @@ impl<'a, D: CdcDatabase, H: CdcHost<D::Position>> CaptureSession<'a, D, H> {
                 let merger = &mut follower.mergers[index];
                 if let Some((id, counted)) = merger.audit.take() {
                     // What the log has raised since the count may have made up for a difference.
-                    Suspicion::of(&merger.feed, name).judge_count(&mut merger.feed, id, counted.rows)?;
+                    TableSuspicion::of(&merger.feed, name).judge_count(&mut merger.feed, id, counted.rows)?;
                 }
             }
             _ if feed.position.checksums.is_some() => return self.compare_checksums(index, name).await,
             Some((_, CountOutcome::Unavailable(reason))) => {
-                Suspicion::of(feed, name).presume(feed, &reason)?
+                TableSuspicion::of(feed, name).presume(feed, &reason)?
             }
-            None => {
-                Suspicion::of(feed, name).presume(feed, "the job has not read all of its rows and changes")?
-            }
+            None => TableSuspicion::of(feed, name)
+                .presume(feed, "the job has not read all of its rows and changes")?,
         }
         let position = &mut follower.mergers[index].feed.position;
         position.suspected.splice(earlier, others);
@@ -391,7 +390,7 @@ impl<'a, D: CdcDatabase, H: CdcHost<D::Position>> CaptureSession<'a, D, H> {
     async fn compare_checksums(&mut self, index: usize, name: &SourceTableName) -> CdcResult<AuditProgress> {
         let follower = &mut self.follower;
         // The changes that are raised meanwhile are left out, so that a loss is the same after a restart.
-        let suspicion = Suspicion::of(&follower.mergers[index].feed, name);
+        let suspicion = TableSuspicion::of(&follower.mergers[index].feed, name);
         let found = ChecksumRead { follower, index }.run(name).await?;
         let feed = &mut follower.mergers[index].feed;
         let Some(found) = found else {
