@@ -109,7 +109,7 @@ pub(crate) fn staging_folder(job: &str) -> String {
     format!(".staged-{job}/")
 }
 
-/// The hidden file that lists the files which a job's latest commit has renamed in a local directory. On HDFS it is a folder.
+/// The hidden file that lists the files which a job's latest commit has renamed in a local directory. In a store it is a folder.
 pub(crate) fn rename_witness(job: JobId) -> String {
     format!(".renamed-{}", short_job(job))
 }

@@ -156,10 +156,11 @@ impl Sink for ObjectSink {
         let target = self.target.clone()?;
         let uploads = committables.iter().map(|c| decode(&c.data));
         let mut uploads: Vec<PreparedUpload> = uploads.collect::<Result<_, _>>()?;
-        if let Some(witness) = StoreWitness::new(&target, scope) {
+        let witness = StoreWitness::new(&target, scope);
+        if let Some(witness) = witness.as_ref().filter(|_| target.location.multipart.is_none()) {
             witness.record(&mut uploads)?;
         }
-        complete_all(&target, uploads)
+        complete_all(&target, witness, uploads)
     }
 
     fn conclude(&self, scope: &CommitScope) -> Result<(), ConnectorError> {

@@ -1,11 +1,13 @@
 //! The commit of the sink on stores: completes multipart uploads or renames hidden files, concurrently and independently.
 //!
-//! An upload that the store has lost is repeated from its hidden copy, with the same name and bytes. The copy is deleted as soon
-//! as the file is visible, so a later try that finds neither of them knows that a loader has taken the file (ADR 0101).
+//! An upload that the store has lost is repeated from its hidden copy, with the same name and bytes. The commit records the
+//! visible files and then deletes their copies, so a later try can distinguish a file that a loader has taken (ADR 0101).
 //!
 //! A request that is in flight when its worker is declared lost can take effect after a recovery has cleaned up.
 
 use super::object::{ObjectTarget, PreparedUpload, part_deadline, wait};
+use super::store_witness::StoreWitness;
+use futures::future::join_all;
 use holdfast_common::limits::SINK_PART_BYTES;
 use holdfast_common::markers::COMMITTED_ROWS_LOST;
 use holdfast_dataflow::connector::{ConnectorError, ConnectorErrorKind};
@@ -20,7 +22,7 @@ use tokio::task::JoinSet;
 /// thousands.
 const CONCURRENT_REQUESTS: usize = 16;
 
-/// A file without a copy is missing. The store has lost it, or a loader has taken it: only a user knows which.
+/// A file without a copy or a witness is missing. The store has lost it, or a loader has taken it: only a user knows which.
 const MAYBE_LOST: ConnectorErrorKind = ConnectorErrorKind::TransactionLost { is_partial: true };
 
 /// Completes uploads; those that are complete already are skipped.
@@ -30,6 +32,7 @@ const MAYBE_LOST: ConnectorErrorKind = ConnectorErrorKind::TransactionLost { is_
 /// returned when all others are complete: it would not go away, and they would be lost with it.
 pub(super) fn complete_all(
     target: &Arc<ObjectTarget>,
+    witness: Option<StoreWitness>,
     uploads: Vec<PreparedUpload>,
 ) -> Result<(), ConnectorError> {
     let target = Arc::clone(target);
@@ -37,18 +40,26 @@ pub(super) fn complete_all(
     wait(Duration::MAX, async move {
         let (mut waiting, mut running) = (uploads.into_iter(), JoinSet::new());
         let (mut failure, mut conflict, mut lost) = (None, None, None);
-        loop {
+        let mut completed = Vec::new();
+        let outcome = loop {
             let free = match failure {
                 None => CONCURRENT_REQUESTS - running.len(),
                 Some(_) => 0,
             };
             for upload in waiting.by_ref().take(free) {
                 let target = Arc::clone(&target);
-                running.spawn(async move { target.complete(&upload).await });
+                let witness = witness.clone();
+                running.spawn(async move {
+                    let result = target.complete(&upload, witness.as_ref()).await;
+                    result.map(|()| upload)
+                });
             }
             let error = match running.join_next().await {
-                None => return failure.or(conflict).or(lost).map_or(Ok(()), Err),
-                Some(Ok(Ok(()))) => continue,
+                None => break failure.or(conflict).or(lost).map_or(Ok(()), Err),
+                Some(Ok(Ok(upload))) => {
+                    completed.push(upload);
+                    continue;
+                }
                 Some(Ok(Err(error))) => error,
                 Some(Err(error)) => {
                     ConnectorError::io(format!("a commit was interrupted: {error}")).caused_by(error)
@@ -59,14 +70,20 @@ pub(super) fn complete_all(
                 MAYBE_LOST => lost.get_or_insert(error),
                 _ => failure.get_or_insert(error),
             };
-        }
+        };
+        target.delete_copies(completed, witness.as_ref()).await;
+        outcome
     })?
 }
 
 impl ObjectTarget {
-    async fn complete(&self, prepared: &PreparedUpload) -> Result<(), ConnectorError> {
+    async fn complete(
+        &self,
+        prepared: &PreparedUpload,
+        witness: Option<&StoreWitness>,
+    ) -> Result<(), ConnectorError> {
         match &self.location.multipart {
-            Some(multipart) => self.complete_upload(multipart.as_ref(), prepared).await,
+            Some(multipart) => self.complete_upload(multipart.as_ref(), prepared, witness).await,
             None => self.rename(prepared).await,
         }
     }
@@ -96,10 +113,9 @@ impl ObjectTarget {
         &self,
         multipart: &dyn MultipartStore,
         prepared: &PreparedUpload,
+        witness: Option<&StoreWitness>,
     ) -> Result<(), ConnectorError> {
         let (name, path) = (&prepared.name, self.path(&prepared.name)?);
-        // At another path, a missing copy would prove nothing.
-        let copy = prepared.copy.strip_prefix(&format!("{}/", self.location.url));
         let parts = prepared.parts.iter().map(|id| PartId {
             content_id: id.clone(),
         });
@@ -115,19 +131,42 @@ impl ObjectTarget {
             ) {
                 return Err(self.failed("complete", name, &error));
             }
-            match copy {
-                Some(copy) => self.repeat_upload(multipart, prepared, copy).await?,
+            match self.copy_of(prepared) {
+                Some(copy) => self.repeat_upload(multipart, prepared, copy, witness).await?,
                 None if self.is_missing(name).await? => return Err(self.maybe_lost(prepared)),
                 None => return Err(self.failed("complete", name, &error)),
             }
         }
-        // A failure would repeat the commit, and with it the upload of a file that a loader has taken by then.
-        if let Some(copy) = copy
+        Ok(())
+    }
+
+    /// The name of an upload's copy, if that is below this table's path.
+    fn copy_of<'a>(&self, prepared: &'a PreparedUpload) -> Option<&'a str> {
+        prepared.copy.strip_prefix(&format!("{}/", self.location.url))
+    }
+
+    /// Records that the files are visible, and then deletes their copies.
+    async fn delete_copies(&self, mut completed: Vec<PreparedUpload>, witness: Option<&StoreWitness>) {
+        // A sink without copies could not delete the record either.
+        completed.retain(|prepared| self.copy_of(prepared).is_some());
+        if let Some(witness) = witness
+            && !completed.is_empty()
+        {
+            witness.record_completed(&completed).await;
+        }
+        for round in completed.chunks(CONCURRENT_REQUESTS) {
+            let deletions = Vec::from_iter(round.iter().map(|prepared| self.delete_copy(prepared)));
+            join_all(deletions).await;
+        }
+    }
+
+    /// A copy that stays costs only space, so a failure does not fail the commit.
+    async fn delete_copy(&self, prepared: &PreparedUpload) {
+        if let Some(copy) = self.copy_of(prepared)
             && let Err(error) | Ok(Err(error)) = self.request(copy, 0, self.delete(copy)).await
         {
             tracing::warn!(copy = prepared.copy, %error, "the copy of a committed file stays until the job restarts or ends");
         }
-        Ok(())
     }
 
     /// Makes the file of a lost upload visible, unless it has been visible before.
@@ -136,11 +175,22 @@ impl ObjectTarget {
         multipart: &dyn MultipartStore,
         prepared: &PreparedUpload,
         copy: &str,
+        witness: Option<&StoreWitness>,
     ) -> Result<(), ConnectorError> {
         let (name, path) = (&prepared.name, self.path(&prepared.name)?);
-        // Without the copy, a loader has taken the file, or a recovery has abandoned it and this worker is a zombie.
-        if self.is_missing(copy).await? || !self.is_missing(name).await? {
+        // In this order: another worker's commit may complete the upload, record that and delete the copy at any time.
+        let has_copy = !self.is_missing(copy).await?;
+        if !self.is_missing(name).await? {
             return Ok(());
+        }
+        if let Some(witness) = witness
+            && self.request(name, 0, witness.read()).await??.contains(name)
+        {
+            return Ok(());
+        }
+        // The leader ignores this error from a zombie, whose copies a recovery has deleted.
+        if !has_copy {
+            return Err(self.maybe_lost(prepared));
         }
         let begun = self.request(name, 0, multipart.create_multipart(&path)).await?;
         let upload = begun.map_err(|e| self.failed("begin the upload of", name, &e))?;
@@ -177,7 +227,7 @@ impl ObjectTarget {
         if crc32c != prepared.crc32c {
             return Err(ConnectorError::io(format!(
                 "the store has lost the upload of {}/{name}, and its copy {} is corrupt: checksum {crc32c:08x} instead of \
-                 {:08x}; restore the copy, or delete it to go on without its {} rows",
+                 {:08x}; restore the copy, or delete it and accept the loss of its {} rows",
                 self.location.url, prepared.copy, prepared.crc32c, prepared.rows
             )));
         }

@@ -1,8 +1,8 @@
-//! The record of the hidden files that a job's latest commit has found on HDFS, and was about to rename. A commit is repeated
-//! until the Raft log has it, and a loader may take a file meanwhile. The record distinguishes that file from one that was lost
-//! before its commit (ADR 0101).
+//! The record of the uploads that a job's latest commits have completed, or of the hidden files that they have found on HDFS and
+//! were about to rename. A commit is repeated until the Raft log has it, and a loader may take a file meanwhile. The record
+//! distinguishes that file from one that was lost before its commit (ADR 0101).
 //!
-//! Each try of a commit writes one file, `.renamed-<job>/.<checkpoint>-<hash>`, with a hidden name in each line. A missing record
+//! Each try of a commit writes one file, `.renamed-<job>/.<checkpoint>-<hash>`, with a name in each line. A missing record
 //! only makes the repeated commit fail, so errors of its writes are ignored.
 
 use super::names;
@@ -16,10 +16,12 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
-/// Hidden files that are looked up at once.
+/// Files that are looked up or deleted at once.
 const CONCURRENT_REQUESTS: usize = 16;
-/// How long a commit waits for its record. The record needs DataNodes, and the renames do not.
+/// How long a commit waits for its record. On HDFS the record needs DataNodes, and the renames do not.
 const WRITE_TIMEOUT: Duration = Duration::from_secs(5);
+/// On an object store, one in so many commits deletes the outdated files of the record, because a listing is slow and billed.
+const COMMITS_PER_SWEEP: u64 = 16;
 
 /// One commit's access to the record.
 #[derive(Clone)]
@@ -29,9 +31,9 @@ pub(super) struct StoreWitness {
 }
 
 impl StoreWitness {
-    /// `None` for a store that completes uploads, and for a plain scope, which names no job.
+    /// `None` for a plain scope, which names no job.
     pub(super) fn new(target: &Arc<ObjectTarget>, scope: &CommitScope) -> Option<Self> {
-        (target.location.multipart.is_none() && scope.job != JobId::default()).then(|| Self {
+        (scope.job != JobId::default()).then(|| Self {
             target: Arc::clone(target),
             scope: scope.clone(),
         })
@@ -63,6 +65,27 @@ impl StoreWitness {
         Ok(())
     }
 
+    /// Records uploads that have become visible.
+    pub(super) async fn record_completed(&self, uploads: &[PreparedUpload]) {
+        let lines: String = uploads
+            .iter()
+            .flat_map(|prepared| [&prepared.name, "\n"])
+            .collect();
+        let recording = async {
+            let hash = self.put(lines).await?;
+            if !hash.is_multiple_of(COMMITS_PER_SWEEP) {
+                return Ok(());
+            }
+            // A later slice can have the uploads of the checkpoint before, if its commit was not recorded.
+            let scope = &self.scope;
+            self.delete(|checkpoint| {
+                Some(checkpoint) < scope.checkpoint && !scope.retained.contains(&checkpoint)
+            })
+            .await
+        };
+        let _ = tokio::time::timeout(WRITE_TIMEOUT, recording).await;
+    }
+
     /// Deletes the record at the job's end, and that of the checkpoints which a fallback undoes.
     pub(super) fn conclude(self) {
         if !self.scope.is_last && self.scope.is_newest {
@@ -91,16 +114,23 @@ impl StoreWitness {
     /// Adds a file to the record, and deletes those of earlier checkpoints.
     async fn write(&self, lines: String) -> Result<(), ConnectorError> {
         let own = self.scope.checkpoint.unwrap_or_default();
+        self.put(lines).await?;
+        self.delete(|checkpoint| checkpoint < own).await
+    }
+
+    /// Adds a file to the record, and returns the hash of its lines.
+    async fn put(&self, lines: String) -> Result<u64, ConnectorError> {
+        let own = self.scope.checkpoint.unwrap_or_default();
         let hash = xxhash_rust::xxh3::xxh3_64(lines.as_bytes());
         let name = format!("{}/.{}-{hash:016x}", names::rename_witness(self.scope.job), own.0);
         let path = self.target.path(&name)?;
         let written = self.target.location.store.put(&path, lines.into()).await;
         written.map_err(|e| self.target.failed("write", &name, &e))?;
-        self.delete(|checkpoint| checkpoint < own).await
+        Ok(hash)
     }
 
-    /// The hidden names that this job, or one whose checkpoint it continues, has recorded.
-    async fn read(&self) -> Result<BTreeSet<String>, ConnectorError> {
+    /// The names that this job, or one whose checkpoint it continues, has recorded.
+    pub(super) async fn read(&self) -> Result<BTreeSet<String>, ConnectorError> {
         let mut recorded = BTreeSet::new();
         for job in self.scope.ancestors.iter().chain([&self.scope.job]) {
             // HDFS's client hides a file that it has not closed behind a second dot.
@@ -120,10 +150,15 @@ impl StoreWitness {
     }
 
     async fn delete(&self, is_outdated: impl Fn(CheckpointId) -> bool) -> Result<(), ConnectorError> {
+        let mut names = Vec::new();
         for (name, checkpoint) in self.list(self.scope.job).await? {
             if is_outdated(checkpoint) {
-                self.target.delete(&name).await?;
+                names.push(name);
             }
+        }
+        for round in names.chunks(CONCURRENT_REQUESTS) {
+            let deletions = Vec::from_iter(round.iter().map(|name| self.target.delete(name)));
+            try_join_all(deletions).await?;
         }
         Ok(())
     }

@@ -13,6 +13,12 @@ fn location(harness: &SinkHarness) -> ObjectLocation {
     ObjectLocation::open(&harness.path, &StoreSettings::default()).unwrap()
 }
 
+/// The names of the files and their copies.
+fn without_witness(harness: &SinkHarness) -> Vec<String> {
+    let names = objects(&harness.path).into_keys();
+    names.filter(|name| !name.starts_with(".renamed-")).collect()
+}
+
 /// Does what a loader does, and returns the rows.
 fn take_files(harness: &SinkHarness) -> String {
     let (files, location) = (harness.visible(), location(harness));
@@ -44,13 +50,47 @@ fn with_lost_upload_of(ids: std::ops::Range<i64>) -> (SinkHarness, Vec<Committab
 fn a_lost_upload_is_repeated_once_with_its_name_and_bytes() {
     let (harness, committables) = with_lost_upload();
     harness.sink.commit_in(&scope(1), &committables).unwrap();
-    let names = Vec::from_iter(objects(&harness.path).into_keys());
+    let names = without_witness(&harness);
     assert!(
         names.len() == 1 && names[0].ends_with("-00000001-1-0-0.csv"),
         "{names:?}"
     );
     assert_eq!(take_files(&harness), "0,\"a,0\"\n1,\n");
     harness.sink.commit_in(&scope(1), &committables).unwrap();
+    assert!(without_witness(&harness).is_empty());
+}
+
+#[test]
+fn a_lost_upload_whose_copy_is_gone_fails_every_try() {
+    let (harness, committables) = with_lost_upload();
+    let (copy, _) = objects(&harness.path).pop_first().unwrap();
+    let location = location(&harness);
+    block_on(location.store.delete(&location.join(&copy).unwrap())).unwrap();
+    for _ in 0..2 {
+        let error = harness.sink.commit_in(&scope(1), &committables).unwrap_err();
+        assert_eq!(
+            error.kind,
+            ConnectorErrorKind::TransactionLost { is_partial: true }
+        );
+    }
+}
+
+#[test]
+fn the_witness_of_uploads_does_not_grow_and_ends_with_its_job() {
+    let harness = SinkHarness::new(Some("memory://"), &[]);
+    let mut writer = harness.writer(1, 0);
+    for checkpoint in 1..=200 {
+        writer.write(&rows(0..1)).unwrap();
+        let committables = prepare(&mut *writer, checkpoint);
+        harness.sink.commit_in(&scope(checkpoint), &committables).unwrap();
+    }
+    assert_eq!(take_files(&harness).lines().count(), 200);
+    assert!((1..200).contains(&objects(&harness.path).len()));
+    let last = CommitScope {
+        is_last: true,
+        ..scope(200)
+    };
+    harness.sink.conclude(&last).unwrap();
     assert!(objects(&harness.path).is_empty());
 }
 
@@ -60,14 +100,14 @@ fn a_lost_upload_of_several_parts_is_repeated_with_all_its_bytes() {
     let (_, copy) = objects(&harness.path).pop_first().unwrap();
     assert!(copy.len() > SINK_PART_BYTES && copy.lines().count() == 800_000);
     harness.sink.commit_in(&scope(1), &committables).unwrap();
-    assert!(objects(&harness.path).len() == 1 && harness.content() == copy);
+    assert!(without_witness(&harness).len() == 1 && harness.content() == copy);
 }
 
 #[test]
 fn a_zombie_does_not_repeat_an_upload_that_a_recovery_has_abandoned() {
     let (harness, committables) = with_lost_upload();
     harness.recover(2, None);
-    harness.sink.commit_in(&scope(1), &committables).unwrap();
+    harness.sink.commit_in(&scope(1), &committables).unwrap_err();
     assert!(objects(&harness.path).is_empty());
 }
 

@@ -137,10 +137,14 @@ fn a_lost_upload_is_repeated_only_if_the_store_has_its_copy_and_no_object() {
         for (object, copy, is_repeated, is_done) in [
             (&missing, &found, true, false),
             (&found, &found, false, true),
-            (&missing, &missing, false, true),
+            (&missing, &missing, false, false),
             (&of_proxy, &found, false, false),
             (&missing, &of_proxy, false, false),
         ] {
+            let kind = match *object == missing && *copy == missing {
+                true => ConnectorErrorKind::TransactionLost { is_partial: true },
+                false => ConnectorErrorKind::Io,
+            };
             let requests = Arc::new(Mutex::new(Vec::new()));
             let (object, copy, seen) = (object.clone(), copy.clone(), requests.clone());
             let sink = sink(path, move |request| {
@@ -164,10 +168,7 @@ fn a_lost_upload_is_repeated_only_if_the_store_has_its_copy_and_no_object() {
                 is_done,
                 "{text}"
             );
-            assert!(
-                error.iter().all(|error| error.kind == ConnectorErrorKind::Io),
-                "{text}"
-            );
+            assert!(error.iter().all(|error| error.kind == kind), "{text}");
             // Azure begins an upload without a request.
             let is_upload =
                 |request: &String| request.contains("?uploads") || request.contains("comp=block&");
