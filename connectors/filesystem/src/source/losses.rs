@@ -34,6 +34,14 @@ pub(super) enum FileChange<'a> {
 }
 
 impl FileChange<'_> {
+    /// How many accepted changes of other files cover this one too.
+    fn acceptances_to_cover(self) -> usize {
+        match self {
+            Self::Removed(_) | Self::RemovedUnread => 1,
+            Self::Replaced(_) | Self::ReplacedAfterItsEnd | Self::Edited | Self::MayContinueAs(_) => 2,
+        }
+    }
+
     fn message(self, path: &Path) -> String {
         let event = match self {
             Self::Removed(place) => format!(
@@ -67,13 +75,16 @@ impl FileChange<'_> {
 
 /// Blocks one reader at the changes of its monitored files.
 ///
-/// One command can remove many files of several subtasks. So an acceptance covers all that the first scan after it finds.
+/// One command can remove many files of several subtasks. So an acceptance covers all removals that the first scan after it
+/// finds. A replaced file would be read again, so it blocks by its own name. Its message says that a second acceptance covers
+/// all changes, because one command can also replace many files.
 pub(super) struct FileLosses {
     warnings: Arc<Warnings>,
     root: String,
     /// Until the first scan: the identities of the restored files, of any subtask, whose losses a user has accepted.
-    accepted: Vec<u64>,
-    is_scan_accepted: bool,
+    accepted: BTreeSet<u64>,
+    /// How many of them the current scan misses.
+    scan_acceptances: usize,
 }
 
 impl FileLosses {
@@ -85,8 +96,8 @@ impl FileLosses {
         let mut losses = Self {
             warnings: Arc::clone(&context.warnings),
             root: table.root.display().to_string(),
-            accepted: Vec::new(),
-            is_scan_accepted: false,
+            accepted: BTreeSet::new(),
+            scan_acceptances: 0,
         };
         for state in restored.iter().filter(|_| table.monitor.is_some()) {
             let position = FilePosition::decode(&state.split_id, &state.position)?;
@@ -108,8 +119,11 @@ impl FileLosses {
 
     /// A file that was put back before its loss was accepted covers no others.
     pub(super) fn begin_scan(&mut self, files: &FileListing) {
-        let is_missing = |object: u64| files.values().all(|found| found.stat.object != object);
-        self.is_scan_accepted = std::mem::take(&mut self.accepted).into_iter().any(is_missing);
+        let is_missing = |object: &u64| files.values().all(|found| found.stat.object != *object);
+        self.scan_acceptances = std::mem::take(&mut self.accepted)
+            .into_iter()
+            .filter(is_missing)
+            .count();
     }
 
     /// `position` is that of the file before the change.
@@ -121,13 +135,18 @@ impl FileLosses {
         change: FileChange<'_>,
     ) -> Result<(), ConnectorError> {
         let message = change.message(path);
-        if self.is_scan_accepted {
+        if self.scan_acceptances >= change.acceptances_to_cover() {
             self.warnings
                 .report(CHANGED_FILES, 1, || format!("accepted: {message}"));
             return Ok(());
         }
-        let message =
-            format!("{message}. Accepting this also accepts the table's other files that are gone by then");
+        let covered = match self.scan_acceptances {
+            0 => "gone",
+            _ => "replaced or gone",
+        };
+        let message = format!(
+            "{message}. Accepting this also accepts the table's other files that are {covered} by then"
+        );
         self.warnings
             .block_unless_accepted(&self.loss(split, position, message))
     }

@@ -2,8 +2,12 @@
 #![allow(clippy::unwrap_used)]
 
 use super::harness::{SourceHarness, append, drain, ids, source};
+use holdfast_common::loss::LossId;
 use holdfast_dataflow::connector::{ConnectorErrorKind, SourcePoll, SourceReader, SplitState};
+use holdfast_dataflow::warnings::Warnings;
+use std::collections::BTreeSet;
 use std::fs::{remove_file, rename};
+use std::sync::Arc;
 use tempfile::TempDir;
 
 const WATCHED: (&str, &str) = ("source.monitor-interval", "1 s");
@@ -49,6 +53,39 @@ fn one_acceptance_covers_the_files_of_one_removal_and_no_later_one() {
     assert_eq!(harness.warnings.list()[0].count, 8);
     remove_file(dir.path().join("8.csv")).unwrap();
     assert_eq!(harness.error_of(&source, &after).kind, ConnectorErrorKind::Loss);
+}
+
+#[test]
+fn an_acceptance_covers_other_replaced_files_only_if_its_message_says_so() {
+    let (dir, mut harness) = (backlog(), SourceHarness::new());
+    let source = source(dir.path(), &[WATCHED]);
+    let mut reader = harness.open(&source, (0, 1), &[]).unwrap();
+    assert_eq!(ids(&mut *reader).len(), 18);
+    let states = reader.snapshot().unwrap();
+    // All are written first, so that none gets the inode of a replaced file.
+    for n in 0..3 {
+        append(
+            &dir.path().join(format!(".{n}")),
+            &format!("{},x\n{},x\n", 2 * n, 100 + n),
+        );
+    }
+    for n in 0..3 {
+        rename(
+            dir.path().join(format!(".{n}")),
+            dir.path().join(format!("{n}.csv")),
+        )
+        .unwrap();
+    }
+    let mut accepted = BTreeSet::new();
+    for covered in ["are gone by then", "are replaced or gone by then"] {
+        let message = harness.error_of(&source, &states).to_string();
+        assert!(message.contains(covered), "{message}");
+        accepted.insert(LossId::named_in(&message).unwrap());
+        harness.warnings = Arc::new(Warnings::accepting(accepted.clone()));
+    }
+    let mut read = ids(&mut *harness.open(&source, (0, 1), &states).unwrap());
+    read.sort_unstable();
+    assert_eq!(read, [0, 2, 4, 100, 101, 102]);
 }
 
 #[test]
