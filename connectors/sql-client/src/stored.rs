@@ -2,6 +2,9 @@
 
 use crate::{DeclaredType, SqlDialect};
 
+/// What PostgreSQL keeps of a `name`.
+const NAME_BYTES_MAX: usize = 63;
+
 /// The types whose limits and coercions matter to keys.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub(crate) enum StoredType {
@@ -26,6 +29,12 @@ pub(crate) enum StoredType {
     /// With this many fractional digits.
     Timestamp(usize),
     Uuid,
+    /// PostgreSQL's, which has two decimals in most locales.
+    Money,
+    /// PostgreSQL's identifier, which is cut without an error.
+    Name,
+    /// MySQL's, which adds a century to a number below 100.
+    Year,
     #[default]
     Other,
 }
@@ -92,6 +101,9 @@ impl StoredType {
             ("time", _) => Self::Time(digits),
             ("timestamp" | "datetime", _) => Self::Timestamp(digits),
             ("uuid", _) => Self::Uuid,
+            ("money", _) => Self::Money,
+            ("name", _) => Self::Name,
+            ("year", _) => Self::Year,
             _ => Self::Other,
         }
     }
@@ -180,6 +192,15 @@ impl StoredType {
             }
             Self::Time(digits) | Self::Timestamp(digits) => rounded_if(fraction_digits(text) > digits),
             Self::Uuid => uuid_fit(value),
+            Self::Money => rounded_if(is_number(text) && decimals() > 2),
+            Self::Name => rounded_if(value.len() > NAME_BYTES_MAX),
+            Self::Year => {
+                let is_short = text
+                    .trim()
+                    .parse::<u8>()
+                    .is_ok_and(|year| (1..100).contains(&year));
+                rounded_if(is_short || decimals() > 0)
+            }
             Self::Text { .. } | Self::Double | Self::Other => ValueFit::Exact,
         }
     }
@@ -232,6 +253,7 @@ mod tests {
 
     #[test]
     fn values_are_stored_rounded_or_impossible() {
+        let long_name = "a".repeat(64);
         #[rustfmt::skip]
         let cases = [
             (Postgres, "integer", "-2147483648", Exact),
@@ -261,6 +283,13 @@ mod tests {
             (Postgres, "uuid", "123e4567-e89b-12d3-a456-426614174000", Exact),
             (Postgres, "uuid", "123E4567E89B12D3A456426614174000", Exact),
             (Postgres, "uuid", "", Impossible),
+            (Postgres, "money", "1.010", Exact),
+            (Postgres, "money", "1.001", Rounded),
+            (Postgres, "name", &long_name[1..], Exact),
+            (Postgres, "name", long_name.as_str(), Rounded),
+            (MySql, "year(4)", "2024", Exact),
+            (MySql, "year", "0", Exact),
+            (MySql, "year", "24", Rounded),
         ];
         for (dialect, name, value, expected) in cases {
             let fit = StoredType::parse(name, dialect).fit(value.as_bytes(), dialect);

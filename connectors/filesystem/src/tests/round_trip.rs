@@ -5,12 +5,16 @@ use crate::sink::names::WriterNames;
 use crate::sink::tests::{COLUMNS, JOB, SinkHarness, prepare, rows};
 use crate::source::FileSource;
 use crate::source::tests::harness::SourceHarness;
+use arrow::array::{AsArray as _, StringArray};
 use arrow::compute::concat_batches;
+use arrow::datatypes::DataType;
+use arrow::record_batch::RecordBatch;
 use holdfast_base::testing::test_table;
 use holdfast_common::{AttemptId, CheckpointId};
 use holdfast_dataflow::connector::SourcePoll;
 use holdfast_storage::object_store::ObjectStoreExt as _;
 use holdfast_storage::{ObjectLocation, StoreSettings};
+use std::sync::Arc;
 
 /// Writes 30 rows within three checkpoints, in several files each.
 fn write(fixture: &SinkHarness) {
@@ -48,6 +52,35 @@ fn a_table_with_headers_reads_what_it_wrote() {
     }
     let wanted = rows(0..30);
     assert_eq!(concat_batches(&wanted.schema(), &read).unwrap(), wanted);
+}
+
+#[test]
+fn a_first_value_keeps_its_byte_order_mark() {
+    const VALUE: &str = "\u{feff}a";
+    let columns = [("s", DataType::Utf8)];
+    let fixture = SinkHarness::of(None, &[], &columns, &[]);
+    let options = [("path", fixture.path.as_str()), ("format", "csv")];
+    let table = test_table("filesystem", &options, &columns);
+    let row = RecordBatch::try_new(
+        table.schema.clone(),
+        vec![Arc::new(StringArray::from(vec![VALUE]))],
+    );
+    let mut writer = fixture.writer(1, 0);
+    writer.write(&row.unwrap()).unwrap();
+    fixture
+        .sink
+        .commit(CheckpointId(1), &prepare(&mut *writer, 1))
+        .unwrap();
+    let source = FileSource::new(&table, &Default::default()).unwrap();
+    let mut reader = SourceHarness::new().open(&source, (0, 1), &[]).unwrap();
+    let read = loop {
+        match reader.poll(100).unwrap() {
+            SourcePoll::Batch(batch) if batch.rows.num_rows() > 0 => break batch.rows,
+            SourcePoll::End => panic!("no row"),
+            _ => {}
+        }
+    };
+    assert_eq!(read.column(0).as_string::<i32>().value(0), VALUE);
 }
 
 #[test]

@@ -1,11 +1,13 @@
 //! Encodes rows as CSV. Fields are quoted only where necessary. Pure.
 
+use super::ambiguity::{is_psql_footer, rival_delimiter};
+use super::later_headers::{BYTE_ORDER_MARK, LaterHeaders};
 use super::names::{LineKind, classify};
 use super::options::{CsvOptions, FirstLine};
 use super::records::is_comment;
 use crate::LineBatch;
 use crate::print::{TextColumn, TextStyle};
-use arrow::datatypes::Schema;
+use arrow::datatypes::{DataType, Schema};
 use holdfast_dataflow::connector::ConnectorError;
 
 pub(crate) struct CsvEncoder<'o> {
@@ -36,7 +38,8 @@ impl<'o> CsvEncoder<'o> {
         Ok(())
     }
 
-    /// Appends the lines of a file. A row that a source could mistake for a header gets quotes around its first field.
+    /// Appends the lines of a file. A row that a source could mistake for a header, or misread otherwise, gets
+    /// quotes around its first field.
     pub(crate) fn lines(&self, out: &mut Vec<u8>, batch: &LineBatch<'_>) -> Result<usize, ConnectorError> {
         let columns = TextColumn::all(batch.rows)?;
         let schema = batch.rows.schema_ref();
@@ -48,15 +51,26 @@ impl<'o> CsvEncoder<'o> {
         let mut header = Vec::new();
         self.header(&mut header, schema)?;
         header.pop();
+        let types: Vec<&DataType> = schema.fields().iter().map(|field| field.data_type()).collect();
+        let may_have_names = types.len() > 1 && types.iter().all(|kind| **kind == DataType::Utf8);
+        let later_headers = may_have_names.then(|| LaterHeaders::new(self.options, &names, &header));
+        let may_have_footer = types.len() == 1 && !header.is_empty();
+        let is_special_line = |line: &[u8]| {
+            line == header
+                || (may_have_footer && is_psql_footer(line))
+                || later_headers.as_ref().is_some_and(|headers| headers.find(self.options, line).is_some())
+        };
         let is_special_first_line = |line: &[u8]| {
-            line.starts_with(b"sep=") || classify(self.options, &names, line, true) != LineKind::Row
+            line.get(..4).is_some_and(|key| key.eq_ignore_ascii_case(b"sep="))
+                || classify(self.options, &names, line, true) != LineKind::Row
+                || rival_delimiter(self.options, &types, line).is_some()
         };
         batch.write_with(out, |out, row| {
             let begin = out.len();
             self.line(out, &columns, row)?;
             // Each batch may begin a file.
-            if out[begin..] == header[..] || (row == batch.first_row && is_special_first_line(&out[begin..]))
-            {
+            let line = &out[begin..];
+            if is_special_line(line) || (row == batch.first_row && is_special_first_line(line)) {
                 self.quote_first_field(out, begin);
             }
             Ok(())
@@ -130,7 +144,9 @@ impl<'o> CsvEncoder<'o> {
         text.iter().any(special)
             || o.null_literal.as_deref() == Some(text)
             || o.is_ambiguous_null(text)
-            || (first && is_comment(o, text))
+            || (first && (is_comment(o, text) || text.starts_with(BYTE_ORDER_MARK)))
+            // A reader drops a byte order mark at the start of a file.
+            || (first && text.starts_with("\u{feff}".as_bytes()))
     }
 
     /// Quotes what was written since `start`.

@@ -137,7 +137,9 @@ impl ColumnStyles {
 
     /// The styles that spell a value of the column as `text`. `None` if the column is not known to accept another spelling.
     fn of(column: &StoredColumn, text: &str) -> Option<Self> {
-        use StoredType::{Date, Decimal, Double, Float, Integer, Other, Text, Time, Timestamp, Uuid};
+        use StoredType::{
+            Date, Decimal, Double, Float, Integer, Money, Name, Other, Text, Time, Timestamp, Uuid, Year,
+        };
         match column.data_type {
             Uuid => Some(Self::of_uuid(text)),
             Integer { .. } | Decimal { .. } | Float | Double => Self::of_number(text),
@@ -148,7 +150,7 @@ impl ColumnStyles {
                 .filter(|max| text.len() >= *max && text.chars().count() >= *max)
                 .map(|max| Self::of_text(text, max)),
             Time(_) | Timestamp(_) => Some(Self::of_time(text.trim())),
-            Date | Other => None,
+            Date | Money | Name | Year | Other => None,
         }
     }
 
