@@ -51,7 +51,7 @@ pub(crate) struct CapturedTable {
     pub(super) publication_xid: String,
     /// Changes whenever any column is added or altered.
     pub(super) definition: String,
-    /// Dropped columns count too.
+    /// Dropped columns count too. Only release 0.5.0 reads it, after a rollback.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(super) column_count: Option<u32>,
     /// In a position, only those that the job reads.

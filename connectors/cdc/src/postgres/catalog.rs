@@ -106,8 +106,6 @@ fn compare_columns(
     now: &CapturedTable,
     is_rewritten: bool,
 ) -> CdcResult<()> {
-    // One with a volatile default rewrites the table.
-    let has_new_column = known.column_count.is_some() && known.column_count < now.column_count;
     let mut worst_gap = None;
     let mut causes = Vec::new();
     for (column, new) in &now.columns {
@@ -123,9 +121,11 @@ fn compare_columns(
             format!("had a label of its column '{column}' renamed by ALTER TYPE")
         } else if is_rewritten && old.xid != new.xid {
             let how = format!("had the values of its column '{column}' rewritten by ALTER TABLE");
-            if from == to && (old.has_missing_value || (has_new_column && old.properties != new.properties)) {
+            // A clause such as DROP NOT NULL alters the column too, while another clause can have rewritten the table.
+            let has_other_properties = !old.properties.is_empty() && old.properties != new.properties;
+            if from == to && (old.has_missing_value || has_other_properties) {
                 let evidence =
-                    "has traces that ADD COLUMN and VACUUM FULL leave too, but the job must assume that it ";
+                    "has traces that a harmless ALTER TABLE and VACUUM FULL leave too, but the job must assume that it ";
                 feed.doubt(name, evidence, how)?;
                 continue;
             }

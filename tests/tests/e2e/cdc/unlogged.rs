@@ -229,6 +229,7 @@ pub fn rewrites_of_postgres(server: &mut Server) -> Result<()> {
         &["ALTER TABLE scaled ALTER other TYPE int USING 7"],
         &["ALTER TABLE scaled ALTER n DROP NOT NULL"],
         &["ALTER TABLE scaled ALTER n SET NOT NULL, ADD token float DEFAULT random()"],
+        &["ALTER TABLE scaled ALTER n DROP NOT NULL, ALTER other TYPE numeric"],
     ] {
         while_stopped(server, &mut capture, statements)?;
         if statements[0].ends_with("bigint") {
