@@ -88,9 +88,13 @@ impl RedisFlusher<'_> {
         let Some(((host, port), entry)) = &self.client.lost_witness else {
             return Ok(());
         };
+        let other_cause = match entry.command {
+            "LLEN" => ", unless a consumer has just emptied that list",
+            _ => "",
+        };
         let message = format!(
             "{}: after a restart or a failover, the server {host}:{port} has lost writes that it had acknowledged before the \
-             last checkpoint, such as to the key '{:.200}'. Restore its data, or run the job again without state; \
+             last checkpoint, such as to the key '{:.200}'{other_cause}. Restore its data, or run the job again without state; \
              `appendonly yes` and `appendfsync always` prevent the loss in a restart. If the job goes on, those rows are \
              missing or outdated until they change",
             self.table,
