@@ -18,6 +18,7 @@ mod group;
 mod kerberos_login;
 mod key_partitions;
 mod lag;
+mod loss_numbers;
 mod metadata;
 mod msk_login;
 mod option_tables;

@@ -1,15 +1,19 @@
 //! Notices that Debezium sends a snapshot again. It then has no delete for the rows that have gone meanwhile, so state is swept,
 //! or the job blocks (docs/internals/adr/0099). Pure.
 
+use crate::loss_numbers::{first_unaccepted, occurrence};
 use crate::position::TopicPartition;
 use crate::source::SourceConfig;
 use holdfast_base::snapshot_rows::{REPEATED_SNAPSHOTS, repeated_snapshot_loss};
-use holdfast_dataflow::connector::{ConnectorError, SourceContext};
+use holdfast_dataflow::connector::{ConnectorError, SourceContext, SplitState};
 use holdfast_dataflow::loss::Loss;
 use holdfast_formats::{SnapshotPart, SnapshotRow};
 use holdfast_kafka_client::KafkaRecord;
+use std::collections::BTreeSet;
 
 pub(super) const DAY_MS: u64 = 24 * 3600 * 1000;
+/// Follows a partition's name in the id of the split that stores its [`OtherTables`]. No partition's name ends with it.
+const OTHER_TABLES_SUFFIX: &str = " tables";
 
 /// `scan.snapshot.missing-rows`. Debezium marks a snapshot with a filter as it marks one of the whole table.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -62,16 +66,47 @@ pub(super) enum SnapshotStep {
     BeginSweep,
 }
 
+/// The tables of which a partition has had snapshot rows, apart from [`SnapshotHistory::table`], such as further shards.
+#[derive(Debug, Default)]
+pub(super) struct OtherTables(BTreeSet<u32>);
+
+impl OtherTables {
+    /// Whether a checkpoint's split stores them, and is no partition.
+    pub(super) fn is_stored_in(split: &SplitState) -> bool {
+        split.split_id.ends_with(OTHER_TABLES_SUFFIX)
+    }
+
+    pub(super) fn restore(topic_partition: &TopicPartition, restored: &[SplitState]) -> Self {
+        let id = Self::split_id(topic_partition);
+        let stored = restored.iter().filter(|split| split.split_id == id);
+        let tables = stored.flat_map(|split| split.position.as_chunks::<4>().0);
+        Self(tables.copied().map(u32::from_le_bytes).collect())
+    }
+
+    /// `None` if there are none.
+    pub(super) fn to_split(&self, topic_partition: &TopicPartition) -> Option<SplitState> {
+        (!self.0.is_empty()).then(|| SplitState {
+            split_id: Self::split_id(topic_partition),
+            position: self.0.iter().flat_map(|table| table.to_le_bytes()).collect(),
+            finished: true,
+        })
+    }
+
+    fn split_id(topic_partition: &TopicPartition) -> String {
+        format!("{}{OTHER_TABLES_SUFFIX}", topic_partition.id())
+    }
+}
+
 /// The snapshots that a partition has had.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub(super) struct SnapshotHistory {
     pub(super) phase: SnapshotPhase,
-    /// [`SnapshotRow::table`] of the first snapshot. Those of other tables are not followed.
+    /// [`SnapshotRow::table`] of the first snapshot. Of other tables, only the first rows are followed.
     pub(super) table: Option<u32>,
     /// Then changes of one table can come during the snapshot of another.
     pub(super) has_several_tables: bool,
-    /// The accepted repetitions. It wraps.
-    pub(super) repetitions: u8,
+    /// The [number](crate::loss_numbers) of the loss at the next repetition.
+    pub(super) repetitions: u32,
     /// State has got the marker that begins a sweep, and not the one that ends it.
     pub(super) is_sweeping: bool,
 }
@@ -86,16 +121,22 @@ impl SnapshotHistory {
     pub(super) fn take(
         &mut self,
         row: Option<SnapshotRow>,
+        other_tables: &mut OtherTables,
         may_sweep: bool,
         place: &RecordPlace<'_>,
     ) -> Result<SnapshotStep, ConnectorError> {
-        if let Some(event) = self.event_of(row)
+        if let Some(event) = self.event_of(row, other_tables)
             && self.handle(event, may_sweep, place)? == SnapshotStep::BeginSweep
         {
             return Ok(SnapshotStep::BeginSweep);
         }
-        self.advance(row);
+        self.advance(row, other_tables);
         Ok(SnapshotStep::Emit)
+    }
+
+    /// The partition has read all records that it had when the attempt began, so no acceptance covers a further snapshot.
+    pub(super) fn expire_acceptances(&mut self, table: &str, context: &SourceContext) {
+        self.repetitions = first_unaccepted(REPEATED_SNAPSHOTS, table, self.repetitions, &context.warnings);
     }
 
     pub(super) fn begin_sweep(&mut self) {
@@ -113,8 +154,11 @@ impl SnapshotHistory {
     }
 
     #[inline]
-    fn event_of(self, row: Option<SnapshotRow>) -> Option<SnapshotEvent> {
+    fn event_of(self, row: Option<SnapshotRow>, other_tables: &OtherTables) -> Option<SnapshotEvent> {
         use SnapshotPart::{First, Further, Last, Unmarked};
+        if row.is_some_and(|row| row.part == First && other_tables.0.contains(&row.table)) {
+            return Some(SnapshotEvent::Repeated { is_first_row: true });
+        }
         let is_after = self.phase == SnapshotPhase::After;
         match row.filter(|row| self.is_followed(*row)).map(|row| row.part) {
             Some(First) if self.phase != SnapshotPhase::Unread => {
@@ -131,13 +175,14 @@ impl SnapshotHistory {
     }
 
     #[inline]
-    fn advance(&mut self, row: Option<SnapshotRow>) {
+    fn advance(&mut self, row: Option<SnapshotRow>, other_tables: &mut OtherTables) {
         let Some(row) = row else {
             self.phase = SnapshotPhase::After;
             return;
         };
         if !self.is_followed(row) {
             self.has_several_tables = true;
+            other_tables.0.insert(row.table);
             return;
         }
         self.table = Some(row.table);
@@ -173,9 +218,15 @@ impl SnapshotHistory {
         if event == SnapshotEvent::Overlaps && !reading.trusts_retractions {
             return Ok(SnapshotStep::Emit);
         }
-        // All partitions of a snapshot have the same occurrence.
+        if place.is_newer_than_attempt {
+            self.expire_acceptances(&reading.table, place.context);
+        }
+        // All partitions of a snapshot have the same occurrence. No row shows where an unmarked snapshot ends.
         let day = place.record.timestamp_ms / DAY_MS.cast_signed();
-        let occurrence = format!("{} {} {day}", reading.table, self.repetitions);
+        let occurrence = match event {
+            SnapshotEvent::Overlaps => format!("{} unmarked {day}", reading.table),
+            _ => occurrence(&reading.table, self.repetitions),
+        };
         let origin = place.topic_partition.origin(place.record.offset);
         let loss = match event {
             SnapshotEvent::Interrupted => {
@@ -191,8 +242,8 @@ impl SnapshotHistory {
         };
         place.context.warnings.block_unless_accepted(&loss)?;
         self.is_sweeping = false;
-        // No row shows where an unmarked snapshot ends.
-        if event != SnapshotEvent::Overlaps {
+        // A tool sends the snapshots of all its tables in one go, and they share an acceptance.
+        if event != SnapshotEvent::Overlaps && !self.has_several_tables {
             self.repetitions = self.repetitions.wrapping_add(1);
         }
         Ok(SnapshotStep::Emit)
@@ -205,4 +256,6 @@ pub(super) struct RecordPlace<'a> {
     pub(super) context: &'a SourceContext,
     pub(super) topic_partition: &'a TopicPartition,
     pub(super) record: &'a KafkaRecord<'a>,
+    /// Whether the partition got the record after this attempt's first fetch.
+    pub(super) is_newer_than_attempt: bool,
 }

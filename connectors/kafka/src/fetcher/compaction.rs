@@ -6,10 +6,12 @@
 //! ordinary record, which the tombstone after it replaces at once.
 
 use super::{FetcherEvent, KafkaFetcher};
+use crate::loss_numbers::{first_unaccepted, occurrence};
 use crate::position::{PartitionPosition, TopicPartition};
 use crate::snapshots::DAY_MS;
 use holdfast_dataflow::connector::Changelog;
 use holdfast_dataflow::loss::Loss;
+use holdfast_dataflow::warnings::Warnings;
 use holdfast_kafka_client::{At, Error, RecordCursor};
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -21,6 +23,18 @@ const DELETE_RETENTION_MS: u64 = DAY_MS;
 const SETTING_MAX_AGE: Duration = Duration::from_secs(60);
 const MISSED_DELETES: &str = "compacted partitions whose deletes the job has missed";
 
+/// What the accepted gaps of its table mean for a partition.
+#[derive(Clone, Copy, Default, PartialEq, Eq)]
+enum GapAcceptance {
+    /// One of them may cover a gap before the log's end.
+    #[default]
+    Unused,
+    /// One of them covers the gaps up to the log's end.
+    InUse,
+    /// The partition has reached the log's end, so they cover no further gap.
+    Expired,
+}
+
 /// Finds the time up to which a position has read its log, also if the position never reaches the log's end. Pure.
 #[derive(Clone, Copy, Default)]
 pub(super) struct CatchingUp {
@@ -30,8 +44,7 @@ pub(super) struct CatchingUp {
     pub(super) has_earlier_rows: bool,
     /// The last offset of the last answer has lost its record to compaction.
     pub(super) ends_vacant: bool,
-    /// A user has accepted the gaps up to the log's end.
-    is_accepted: bool,
+    acceptance: GapAcceptance,
 }
 
 impl CatchingUp {
@@ -48,9 +61,19 @@ impl CatchingUp {
             self.has_earlier_rows = true;
         }
         position.is_first_pass = !self.has_earlier_rows;
-        if self.is_accepted && self.target.is_none() {
-            self.is_accepted = false;
-            position.accepted_gaps = position.accepted_gaps.wrapping_add(1);
+    }
+
+    /// Follows [`Self::advance`]. At the log's end, it gives the position a number that no acceptance covers.
+    pub(super) fn expire_acceptances(
+        &mut self,
+        position: &mut PartitionPosition,
+        table: &str,
+        warnings: &Warnings,
+    ) {
+        if self.acceptance != GapAcceptance::Expired && self.target.is_none() {
+            self.acceptance = GapAcceptance::Expired;
+            position.accepted_gaps =
+                first_unaccepted(MISSED_DELETES, table, position.accepted_gaps, warnings);
         }
     }
 }
@@ -100,7 +123,10 @@ impl KafkaFetcher {
             (partition_state.position, before)
         })?;
         // The first pass reads what compaction has left, as any new consumer does.
-        if !catching_up.has_earlier_rows || position.next == 0 || catching_up.is_accepted {
+        if !catching_up.has_earlier_rows
+            || position.next == 0
+            || catching_up.acceptance == GapAcceptance::InUse
+        {
             return Ok(());
         }
         let has_gaps = records.has_gaps_from(position.next);
@@ -137,11 +163,10 @@ impl KafkaFetcher {
              sinks and run `holdfast update` with --reset-state"
         );
         // All partitions that one stop or lag affects have the same occurrence.
-        let day = position.caught_up_ms.unwrap_or(0) / DAY_MS;
-        let occurrence = format!("{} {} {day}", self.reading.table, position.accepted_gaps);
+        let occurrence = occurrence(&self.reading.table, position.accepted_gaps);
         self.block_unless_accepted(&Loss::new(MISSED_DELETES, &occurrence, message))?;
         self.update(topic_partition, |partition_state| {
-            partition_state.catching_up.is_accepted = true;
+            partition_state.catching_up.acceptance = GapAcceptance::InUse;
         })
     }
 

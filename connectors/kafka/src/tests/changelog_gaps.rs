@@ -227,6 +227,13 @@ fn a_repeated_snapshot_is_swept_or_blocks_the_job() {
         (Normalized, "last", "offset 2 begins", "2"),
         (Normalized, "incremental change incremental", "", "2 3 4"),
         (Normalized, "first@other last@other", "", "2 3"),
+        (Normalized, "last@other first@other", "offset 3 begins", "2 3"),
+        (
+            Normalized,
+            "last@other first first@other",
+            "offset 3 begins",
+            "2 3 4",
+        ),
         (Normalized, "change@other first last", "offset 3 begins", "2 3 4"),
         (Normalized, "true last", "offset 2 begins", "2 3"),
         (Normalized, "first change", "has no last row", "Begin 2 3"),
@@ -285,6 +292,44 @@ fn one_acceptance_covers_all_partitions_of_a_snapshot_and_no_later_snapshot() {
     let checkpoint = expect(harness.restored_reader(&table, checkpoint), "1 1");
     append(&mock, 1, "first");
     harness.accept_next_loss(&mut harness.restored_reader(&table, checkpoint));
+}
+
+#[test]
+fn an_acceptance_covers_no_later_loss_in_a_partition_that_the_first_one_has_not_affected() {
+    for (records, rows) in [("first", "1"), ("removed change", "2")] {
+        let (mut harness, mock) = KafkaHarness::mocked(2);
+        let table = table_of(&harness, Plan::Keyless);
+        (0..2).for_each(|partition| append(&mock, partition, "change"));
+        let checkpoint = expect(harness.reader(&table), "0 0");
+        append(&mock, 0, records);
+        harness.accept_next_loss(&mut harness.restored_reader(&table, checkpoint.clone()));
+        let mut reader = harness.restored_reader(&table, checkpoint);
+        let mut seen = Vec::new();
+        until("the end of both partitions", || {
+            seen.extend(poll(&mut reader, 100));
+            reader.has_caught_up(false)
+        });
+        assert_eq!(seen, [rows]);
+        let checkpoint = reader.snapshot().unwrap();
+        append(&mock, 1, records);
+        // The running job and a restored one meet the same loss.
+        let restored = &mut harness.restored_reader(&table, checkpoint);
+        assert_eq!(
+            harness.accept_next_loss(&mut reader),
+            harness.accept_next_loss(restored)
+        );
+    }
+}
+
+#[test]
+fn a_restored_partition_knows_the_snapshots_of_its_other_tables() {
+    let (mut harness, mock) = KafkaHarness::mocked(1);
+    let table = table_of(&harness, Plan::Normalized);
+    append(&mock, 0, "first last first@other last@other");
+    let checkpoint = expect(harness.reader(&table), "0 1 2 3");
+    append(&mock, 0, "first@third first@other");
+    let message = harness.accept_next_loss(&mut harness.restored_reader(&table, checkpoint));
+    assert!(message.contains("offset 5 begins"), "{message}");
 }
 
 #[test]
