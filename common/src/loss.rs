@@ -49,6 +49,15 @@ impl LossId {
         format!("{CODE_PREFIX}{self}")
     }
 
+    /// A text that may quote a user's data, changed so that it names no loss.
+    #[must_use]
+    pub fn escaped_in(text: &str) -> String {
+        match Self::named_in(text) {
+            Some(_) => text.replace(CODE_PREFIX, "data loss\\x20"),
+            None => text.to_owned(),
+        }
+    }
+
     /// The first loss whose [`Self::code`] is in a message.
     #[must_use]
     pub fn named_in(message: &str) -> Option<Self> {

@@ -5,6 +5,7 @@ use arrow::array::ArrayRef;
 use arrow::error::ArrowError;
 use arrow::util::display::{ArrayFormatter, FormatOptions};
 use holdfast_common::JobId;
+use holdfast_common::loss::LossId;
 use holdfast_dataflow::connector::{ConnectorError, ConnectorErrorKind};
 use holdfast_dataflow::dead_letter::DEAD_LETTER_TABLE;
 use holdfast_dataflow::expr::ExprError;
@@ -301,7 +302,15 @@ impl fmt::Display for OperatorError {
         if let Some(operator) = &self.operator {
             write!(f, "{operator}: ")?;
         }
-        write!(f, "{}", self.cause)?;
+        // The error of a bad record quotes it, and the leader finds a loss by its code.
+        let is_of_data = matches!(
+            &*self.cause,
+            OperatorFailure::Connector { source, .. } if source.kind == ConnectorErrorKind::Data
+        );
+        match self.is_of_row() || (is_of_data && self.undecoded_record.is_some()) {
+            true => f.write_str(&LossId::escaped_in(&self.cause.to_string()))?,
+            false => write!(f, "{}", self.cause)?,
+        }
         if let Some(origin) = &self.origin {
             write!(f, " (input: {origin})")?;
         }
@@ -377,6 +386,19 @@ pub fn operator_label(name: &str, lines: &[u32]) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_bad_record_names_no_loss() {
+        let code = LossId::of("kind", "occurrence").code();
+        let of_source = OperatorError::connector("the source failed", ConnectorError::data(code.clone()));
+        assert!(LossId::named_in(&of_source.to_string()).is_some());
+        for error in [
+            of_source.of_undecoded_record("line 2".to_owned()),
+            OperatorError::invalid_row(code),
+        ] {
+            assert_eq!(LossId::named_in(&error.to_string()), None);
+        }
+    }
 
     #[test]
     fn the_cause_decides_whether_a_restart_can_help() {
