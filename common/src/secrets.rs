@@ -135,6 +135,13 @@ pub fn replace(text: &str, secret: &str, with: &str) -> String {
 /// How references to a variable and to a file begin; `}` ends them.
 pub const REFERENCES: [&str; 2] = ["${env:", "${file:"];
 
+/// Each `${…}` of a value. One that is not closed reaches to the value's end, and `$${` is none.
+pub fn references(value: &str) -> impl Iterator<Item = &str> {
+    let starts = value.match_indices("${").map(|(at, _)| value.split_at(at));
+    let starts = starts.filter(|(before, _)| !before.ends_with('$'));
+    starts.filter_map(|(_, rest)| rest.split_inclusive('}').next())
+}
+
 /// A reference says where a secret is kept, and is none itself.
 fn is_reference(value: &str) -> bool {
     REFERENCES.iter().any(|start| value.starts_with(start)) && value.find('}') == Some(value.len() - 1)

@@ -8,7 +8,7 @@ use crate::graph::{JobGraph, TableSpec};
 use crate::operator::OperatorSpec;
 use crate::option_table::{OptionEffect, OptionTable, declaration_of};
 use holdfast_common::config::options::{JOB_NAME, SAVEPOINT_DIR};
-use holdfast_common::secrets::{self, REFERENCES};
+use holdfast_common::secrets::{self, REFERENCES, references};
 use std::collections::BTreeMap;
 use std::fmt;
 
@@ -75,11 +75,12 @@ impl IneffectiveOption {
         let shown = secrets::shown(key, value);
         // A password or the expression of a generated column may contain any text.
         let other = references(&shown).find(|text| !is_known(text) && !key.starts_with("fields."));
-        let whole = references(value).find(|text| *text == value && text.ends_with('}') && !is_known(text));
+        let is_whole = |secret: &String| {
+            references(secret).any(|text| text == secret.as_str() && text.ends_with('}') && !is_known(&text))
+        };
+        let has_whole = secrets::within(key, value).iter().any(is_whole);
         let known = references(value).find(|text| is_known(text) && !is_resolved);
-        let reference = known
-            .or(other)
-            .or(whole.filter(|_| secrets::is_secret(key)).map(|_| "${…}"))?;
+        let reference = known.or(other).or(has_whole.then_some("${…}"))?;
         Some(Self {
             key: key.to_owned(),
             parameter: None,
@@ -164,13 +165,6 @@ impl fmt::Display for IneffectiveOption {
             _ => Ok(()),
         }
     }
-}
-
-/// Each `${…}` of a value. One that is not closed reaches to the value's end.
-fn references(value: &str) -> impl Iterator<Item = &str> {
-    let starts = value.match_indices("${").map(|(at, _)| value.split_at(at));
-    let starts = starts.filter(|(before, _)| !before.ends_with('$'));
-    starts.filter_map(|(_, rest)| rest.split_inclusive('}').next())
 }
 
 /// Whether a value contains one of these, or is a reference that only a worker resolves.

@@ -4,7 +4,7 @@
 use super::address::check_advertised;
 use super::peers::{host_of, parse_peers};
 use super::{ConfigError, ConfigOption, Configuration, format_duration, kubernetes, options, yarn};
-use crate::NodeId;
+use crate::{NodeId, secrets};
 use std::collections::BTreeMap;
 use std::time::Duration;
 
@@ -27,10 +27,28 @@ pub fn errors(config: &Configuration) -> Vec<ConfigError> {
         zookeeper_sasl(config).err(),
     ];
     let mut errors: Vec<ConfigError> = checks.into_iter().flatten().collect();
+    errors.extend(
+        config
+            .iter()
+            .filter_map(|(key, value)| reference_in_directory(key, value)),
+    );
     errors.retain(|error| !is_missing(error));
     // A wrong list is met twice.
     errors.dedup();
     errors
+}
+
+/// Refuses a `${…}` in a directory, which a process would create under that very name.
+fn reference_in_directory(key: &str, value: &str) -> Option<ConfigError> {
+    let is_directory = ["dir", "dirs", "Dir"].iter().any(|end| key.ends_with(end));
+    let info = options::lookup(key).filter(|_| is_directory)?;
+    let shown = secrets::shown(key, value);
+    let reference = secrets::references(&shown).next()?.to_owned();
+    Some(ConfigError::Invalid {
+        key: info.key,
+        value: shown,
+        reason: format!("the reference {reference} is not resolved in a setting; write the directory out"),
+    })
 }
 
 /// Refuses a switch of TLS without what it needs.
@@ -282,6 +300,18 @@ mod tests {
             .iter()
             .map(|fault| fault.key().to_owned())
             .collect()
+    }
+
+    #[test]
+    fn a_directory_has_no_reference() {
+        for key in [
+            "execution.checkpointing.dir",
+            "high-availability.storageDir",
+            "io.tmp.dirs",
+        ] {
+            assert_eq!(found(&[(key, "/data/${env:NAME}")]), [key]);
+            assert!(found(&[(key, "/data/name")]).is_empty());
+        }
     }
 
     #[test]

@@ -119,6 +119,8 @@ fn a_reference_that_nothing_resolves_refuses_a_new_job() {
         ("jdbc", "password", "a${b}", None),
         ("jdbc", "password", "${env:A}", None),
         ("jdbc", "url", "jdbc:mysql://h/db?password=a${b}", None),
+        ("jdbc", "url", "jdbc:mysql://h/db?password=${PW}", Some("${…}")),
+        ("jdbc", "url", "jdbc:mysql://h/db?password=${env:PW}", None),
         ("faker", "fields.a.expression", "${#{Name.name}}", None),
     ] {
         let found = crate::registry().ineffective_options(&table(connector, &[(key, value)]));

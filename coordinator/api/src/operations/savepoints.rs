@@ -8,7 +8,7 @@ use axum::extract::{Path, State};
 use axum::response::Response;
 use bytes::Bytes;
 use holdfast_common::config::options;
-use holdfast_common::{keygroup, layout};
+use holdfast_common::{keygroup, layout, secrets};
 use holdfast_machine::operations::{AfterSavepoint, OperationKind};
 use holdfast_rest::model::OperationInfo;
 use holdfast_storage::savepoint::{self, Savepoint};
@@ -121,6 +121,12 @@ async fn request_savepoint(
     let (job, id) = (job_of(api, job)?, request_id(api, body.trigger_id)?);
     if job.operation(&id).is_some() {
         return Ok(accepted(&id));
+    }
+    let named = body.target_directory.as_deref().unwrap_or_default();
+    if let Some(reference) = secrets::references(named).next() {
+        return Err(ApiError::bad_request(format!(
+            "the reference {reference} in the savepoint's directory is not resolved; write the directory out"
+        )));
     }
     let store = api.deps.snapshots.store().await?;
     let key = options::SAVEPOINT_DIR.info.key;
