@@ -3,8 +3,9 @@
 //! A position belongs to a topic's identity, not to its name. In another topic, the source continues only at an offset that the
 //! edit names. Every attempt up to the first checkpoint does this again.
 
-use super::position::{PartitionPosition, TopicPartition, placeholder_split};
+use super::position::{KnownTopics, PartitionPosition, TopicPartition, placeholder_split};
 use super::reader::{START_DEADLINE, STARTUP_RETRY_TIMEOUT};
+use super::snapshots::OtherTables;
 use super::source::{OffsetSpec, SourceConfig};
 use super::table::Topics;
 use super::{errors, start};
@@ -31,7 +32,9 @@ pub(super) fn adapt(
     restored: &[SplitState],
     edits: &SourceEdits,
 ) -> Result<Vec<SplitState>, ConnectorError> {
-    let mut stored = PartitionPositions::from_iter(PartitionPosition::of_splits(restored)?);
+    let stored = PartitionPosition::of_splits(restored)?;
+    let known = KnownTopics::of(&stored);
+    let mut stored = PartitionPositions::from_iter(stored);
     stored.retain(|topic_partition, _| {
         reading.topics.contains(&topic_partition.topic)
             && topic_partition.owner(context.parallelism) == context.subtask
@@ -44,6 +47,7 @@ pub(super) fn adapt(
         reading: Arc::clone(reading),
         context: context.clone(),
         edits: edits.clone(),
+        known,
     };
     let adapted = errors::wait(
         START_DEADLINE,
@@ -57,6 +61,12 @@ pub(super) fn adapt(
     if splits.is_empty() {
         splits.push(placeholder_split());
     }
+    splits.extend(
+        restored
+            .iter()
+            .filter(|split| OtherTables::is_stored_in(split))
+            .cloned(),
+    );
     Ok(splits)
 }
 
@@ -66,6 +76,7 @@ struct PositionAdapter {
     reading: Arc<SourceConfig>,
     context: SourceContext,
     edits: SourceEdits,
+    known: KnownTopics,
 }
 
 impl PositionAdapter {
@@ -89,6 +100,13 @@ impl PositionAdapter {
         self.check_identities(&topics, &positions)?;
         for topic in &topics {
             let is_added = self.edits.added_locations.contains(&topic.name);
+            // The reader gets only this subtask's positions, so it may not know the topic.
+            if !is_added && self.known.contains(topic) && (reading.end.is_none() || self.edits.has_new_end) {
+                for topic_partition in start::assigned_partitions(topic, &self.context) {
+                    let unread = PartitionPosition::in_topic(topic, 0, i64::MAX);
+                    positions.entry(topic_partition).or_insert(unread);
+                }
+            }
             if is_added && !self.edits.has_new_offsets {
                 let fallback = reading.reset.or(Some(At::Earliest));
                 let topics = std::slice::from_ref(topic);
@@ -140,7 +158,11 @@ impl PositionAdapter {
                     continue;
                 }
                 let stop = read.map_or(i64::MAX, |position| position.stop);
-                positions.insert(topic_partition, PartitionPosition::in_topic(topic, offset, stop));
+                let position = PartitionPosition {
+                    first: read.map_or(offset, |position| position.first),
+                    ..PartitionPosition::in_topic(topic, offset, stop)
+                };
+                positions.insert(topic_partition, position);
             }
         }
         Ok(())

@@ -36,9 +36,9 @@ pub(crate) const SOURCE: OptionTable = option_table! { "kafka-source":
     Used ["properties.commit.offsets.on.checkpoint"] = "`true`",
         "Whether the job [commits its offsets](#consumer-group-offsets) to that group";
     Used ["properties.auto.offset.reset"] = "`none`",
-        "Where a new job starts if its group has no offset, or if the topic does not have its start offset: \
-        `earliest` or `latest`. With `none`, that is a permanent error. It never moves \
-        [a job's own position](#records-that-retention-has-deleted).";
+        "Where a new job starts if its group has no offset, or if its start offset is beyond the topic's end: \
+        `earliest` or `latest`. With `none`, that is a permanent error. It never skips \
+        [deleted records](#records-that-retention-has-deleted).";
     Used ["properties.isolation.level"] = "`read_committed`",
         "With `read_uncommitted`, the source also reads open and aborted [transactions](#transactions).";
     Used ["scan.topic-partition-discovery.interval"] = "`1 s`",

@@ -4,18 +4,21 @@ use super::snapshots::{SnapshotHistory, SnapshotPhase};
 use bytes::Buf;
 use holdfast_dataflow::connector::{ConnectorError, SplitState};
 use holdfast_kafka_client::{EpochEnd, KafkaRecord, TopicId, TopicMetadata};
+use std::collections::BTreeMap;
 
 /// Version 1 has the two offsets. Version 2 adds the leader epoch and its start (-1 for none), and the topic id (zeros for none).
 /// Version 3 has the cluster's checksum before the topic id. A position that has none is stored as version 2.
 /// Version 4 has the time of catching up (0 for none), the [`RecordMark`] (offset -1 for none) and the [`SnapshotPhase`], and
 /// then a whole position of an earlier version. The phase's byte also has the bit [`NEXT_HAS_FAILED`].
-/// Version 5 has flags, the counts of repeated snapshots and of gaps, and the snapshots' table, and then a whole position of
-/// version 4. It is stored only if one of them is set.
+/// Version 5 has flags, the numbers of the next repeated snapshot and the next gap, and the snapshots' table, and then a whole
+/// position of version 4. It is stored only if one of them is set.
+/// Version 6 has the first offset, and then a whole position of version 4 or 5. It is stored only if that offset is not 0.
 const OFFSETS_ONLY: u8 = 1;
 const WITH_TOPIC_ID: u8 = 2;
 const WITH_CLUSTER: u8 = 3;
 const WITH_HISTORY: u8 = 4;
 const WITH_SWEEPS: u8 = 5;
+const WITH_FIRST: u8 = 6;
 const NEXT_HAS_FAILED: u8 = 0x80;
 /// The flags of version 5.
 const IS_FIRST_PASS: u8 = 1;
@@ -108,6 +111,8 @@ pub(super) struct PartitionPosition {
     pub(super) next: i64,
     /// `i64::MAX` if reading never ends.
     pub(super) stop: i64,
+    /// The offset at which the job began to read; 0 if that is not known.
+    pub(super) first: i64,
     /// The topic that the offsets belong to.
     pub(super) topic_id: Option<TopicId>,
     /// The cluster of that topic ([`cluster_of`]).
@@ -120,8 +125,8 @@ pub(super) struct PartitionPosition {
     pub(super) caught_up_ms: Option<u64>,
     /// Of a changelog: the job has not reached the end that the log had when reading began.
     pub(super) is_first_pass: bool,
-    /// How often the job has caught up after an accepted gap. It wraps.
-    pub(super) accepted_gaps: u8,
+    /// The [number](crate::loss_numbers) of the loss at its next gap.
+    pub(super) accepted_gaps: u32,
     pub(super) emitted: EmittedRecords,
 }
 
@@ -136,6 +141,7 @@ impl PartitionPosition {
         Self {
             next,
             stop,
+            first: 0,
             topic_id: None,
             cluster: None,
             epoch: None,
@@ -147,8 +153,10 @@ impl PartitionPosition {
         }
     }
 
+    /// The position at which a job begins to read a partition.
     pub(super) fn in_topic(topic: &TopicMetadata, next: i64, stop: i64) -> Self {
         Self {
+            first: next,
             topic_id: topic.id,
             cluster: cluster_of(topic),
             ..Self::new(next, stop)
@@ -219,6 +227,7 @@ impl PartitionPosition {
 
     /// Without what release 0.5.0 cannot read ([`holdfast_common::features::KAFKA_SWEEPS`]).
     pub(super) fn without_sweeps(mut self) -> Self {
+        self.first = 0;
         self.is_first_pass = false;
         self.accepted_gaps = 0;
         self.emitted.snapshots = SnapshotHistory {
@@ -231,7 +240,12 @@ impl PartitionPosition {
     pub(super) fn encode(self) -> Vec<u8> {
         let snapshots = self.emitted.snapshots;
         let mut out = Vec::new();
-        if self != self.without_sweeps() {
+        if self.first != 0 {
+            out.push(WITH_FIRST);
+            out.extend_from_slice(&self.first.to_le_bytes());
+        }
+        let without_first = Self { first: 0, ..self };
+        if without_first != self.without_sweeps() {
             let flags = [
                 (self.is_first_pass, IS_FIRST_PASS),
                 (snapshots.is_sweeping, IS_SWEEPING),
@@ -243,7 +257,9 @@ impl PartitionPosition {
                 .filter(|(is_set, _)| *is_set)
                 .map(|(_, flag)| flag)
                 .sum();
-            out.extend([WITH_SWEEPS, flags, snapshots.repetitions, self.accepted_gaps]);
+            out.extend([WITH_SWEEPS, flags]);
+            out.extend_from_slice(&snapshots.repetitions.to_le_bytes());
+            out.extend_from_slice(&self.accepted_gaps.to_le_bytes());
             out.extend_from_slice(&snapshots.table.unwrap_or(0).to_le_bytes());
         }
         let last = self.emitted.last;
@@ -269,18 +285,29 @@ impl PartitionPosition {
     }
 
     fn decode(bytes: &[u8]) -> Option<Self> {
-        let [WITH_SWEEPS, flags, repetitions, accepted_gaps, rest @ ..] = bytes else {
+        let Some(mut bytes) = bytes.strip_prefix(&[WITH_FIRST]) else {
+            return Self::decode_sweeps(bytes);
+        };
+        let first = bytes.try_get_i64_le().ok()?;
+        let position = Self::decode_sweeps(bytes)?;
+        Some(Self { first, ..position })
+    }
+
+    fn decode_sweeps(bytes: &[u8]) -> Option<Self> {
+        let [WITH_SWEEPS, flags, rest @ ..] = bytes else {
             return Self::decode_history(bytes);
         };
+        let (repetitions, rest) = rest.split_first_chunk()?;
+        let (accepted_gaps, rest) = rest.split_first_chunk()?;
         let (table, rest) = rest.split_first_chunk()?;
         let mut position = Self::decode_history(rest)?;
         position.is_first_pass = flags & IS_FIRST_PASS != 0;
-        position.accepted_gaps = *accepted_gaps;
+        position.accepted_gaps = u32::from_le_bytes(*accepted_gaps);
         position.emitted.snapshots = SnapshotHistory {
             phase: position.emitted.snapshots.phase,
             table: (flags & HAS_TABLE != 0).then_some(u32::from_le_bytes(*table)),
             has_several_tables: flags & HAS_SEVERAL_TABLES != 0,
-            repetitions: *repetitions,
+            repetitions: u32::from_le_bytes(*repetitions),
             is_sweeping: flags & IS_SWEEPING != 0,
         };
         Some(position)
@@ -349,6 +376,25 @@ impl PartitionPosition {
 
     pub(super) fn is_at_end(self) -> bool {
         self.next >= self.stop
+    }
+}
+
+/// The topics of which any subtask has a position. A partition that is added to one of them starts at offset 0, so that the job
+/// notices if retention has deleted its first records.
+#[derive(Default)]
+pub(super) struct KnownTopics(BTreeMap<String, PartitionPosition>);
+
+impl KnownTopics {
+    pub(super) fn of(splits: &[(TopicPartition, PartitionPosition)]) -> Self {
+        let by_topic = splits
+            .iter()
+            .map(|(split, position)| (split.topic.clone(), *position));
+        Self(by_topic.collect())
+    }
+
+    pub(super) fn contains(&self, topic: &TopicMetadata) -> bool {
+        let position = self.0.get(&topic.name);
+        position.is_some_and(|position| !position.is_of_other_topic(topic))
     }
 }
 
@@ -453,14 +499,20 @@ mod tests {
         with_sweeps.emitted.snapshots.is_sweeping = true;
         with_sweeps.emitted.snapshots.repetitions = 2;
         with_sweeps.emitted.snapshots.table = Some(9);
-        let of_0_6_0 = [&[5, 7, 2, 3, 9, 0, 0, 0], &of_0_5_0[..]].concat();
-        assert_eq!(with_sweeps.without_sweeps().encode(), of_0_5_0);
+        let of_0_6_0 = [&[5, 7, 2, 0, 0, 0, 3, 0, 0, 0, 9, 0, 0, 0], &of_0_5_0[..]].concat();
+        let with_first = PartitionPosition {
+            first: 2,
+            ..with_sweeps
+        };
+        let from_offset_2 = [&[6, 2, 0, 0, 0, 0, 0, 0, 0], &of_0_6_0[..]].concat();
+        assert_eq!(with_first.without_sweeps().encode(), of_0_5_0);
         for (stored, position) in [
             (RELEASED, offsets),
             (&of_0_3_0, with_topic_id),
             (&of_0_4_0, with_cluster),
             (&of_0_5_0, with_history),
             (&of_0_6_0, with_sweeps),
+            (&from_offset_2, with_first),
         ] {
             assert_eq!(PartitionPosition::decode(stored), Some(position));
             assert_eq!(PartitionPosition::decode(&stored[..stored.len() - 1]), None);

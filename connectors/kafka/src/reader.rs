@@ -3,11 +3,13 @@
 use super::errors;
 use super::failed_record::FailedRecordWait;
 use super::fetcher::pace::{BarrierForecast, CATCH_UP_TIME};
-use super::fetcher::{CheckpointedPositions, FetcherEvent, FetcherHandle, PartitionFetch};
+use super::fetcher::{CheckpointedPositions, FetcherEvent, FetcherHandle, PartitionFetch, PositionOrigin};
 use super::lag::ConsumerLag;
-use super::position::{EmittedRecords, PartitionPosition, RecordMark, TopicPartition, placeholder_split};
+use super::position::{
+    EmittedRecords, KnownTopics, PartitionPosition, RecordMark, TopicPartition, placeholder_split,
+};
 use super::rows::{PushOutcome, RowAssembler};
-use super::snapshots::{MissingRows, RecordPlace, SnapshotStep};
+use super::snapshots::{MissingRows, OtherTables, RecordPlace, SnapshotStep};
 use super::source::SourceConfig;
 use super::start;
 use super::table::Topics;
@@ -21,6 +23,7 @@ use holdfast_dataflow::rejection::{RecordOrigin, Rejected, RejectionAction, RowO
 use holdfast_dataflow::resnapshot::SnapshotMarker;
 use holdfast_dataflow::takeover::MidInputStart;
 use holdfast_kafka_client::{KafkaCluster, KafkaRecord};
+use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::mpsc;
@@ -55,6 +58,7 @@ struct PartitionSplit {
     position: PartitionPosition,
     /// Replaces that of `position`, which comes from the fetcher.
     emitted: EmittedRecords,
+    other_tables: OtherTables,
     /// The records on which earlier attempts have failed.
     failed_offsets: Vec<i64>,
     status: Status,
@@ -72,6 +76,10 @@ struct PartitionSplit {
 impl PartitionSplit {
     fn is_at_cut(&self) -> bool {
         self.position.next >= self.cut
+    }
+
+    fn has_read_first_end(&self) -> bool {
+        self.first_end.is_some_and(|end| self.position.next >= end)
     }
 
     /// A position whose lag ends at the cut.
@@ -127,8 +135,10 @@ impl KafkaReader {
         let is_restored = !restored.is_empty();
         let mut splits = PartitionPosition::of_splits(restored)?;
         let digest = is_restored.then(|| PartitionPosition::digest(&splits));
+        let topics = KnownTopics::of(&splits);
         splits.retain(|(topic_partition, _)| topic_partition.owner(context.parallelism) == context.subtask);
         let mut mid_input = None;
+        let mut continued = BTreeSet::new();
         if !is_restored {
             // Connections belong to the thread that opened them, so the fetcher gets its own.
             let cluster = KafkaCluster::new(reading.settings.clone(), STARTUP_RETRY_TIMEOUT);
@@ -139,8 +149,14 @@ impl KafkaReader {
             let beginning = beginning.map_err(|error| errors::classify(&error))?;
             splits = beginning.positions;
             mid_input = beginning.mid_input;
+            continued = beginning.continued;
         }
-        let fetcher = FetcherHandle::spawn(reading, &context, splits.clone(), digest);
+        let origin = PositionOrigin {
+            digest,
+            topics,
+            continued,
+        };
+        let fetcher = FetcherHandle::spawn(reading, &context, splits.clone(), origin);
         let lag = Arc::new(ConsumerLag::default());
         let lag_cluster = KafkaCluster::new(reading.settings.clone(), STARTUP_RETRY_TIMEOUT);
         let refreshed = Arc::clone(&lag);
@@ -168,6 +184,12 @@ impl KafkaReader {
             unwritten: CheckpointedPositions::new(),
         };
         reader.add(splits);
+        for split in &mut reader.splits {
+            // An update may have reset the position since.
+            if split.emitted.snapshots.has_several_tables {
+                split.other_tables = OtherTables::restore(&split.topic_partition, restored);
+            }
+        }
         Ok(reader)
     }
 
@@ -199,6 +221,7 @@ impl KafkaReader {
                 topic_partition: Arc::new(topic_partition),
                 position,
                 emitted: position.emitted,
+                other_tables: OtherTables::default(),
                 status: Status::Exists,
                 idle: None,
                 first_end: None,
@@ -255,7 +278,12 @@ impl KafkaReader {
         self.is_sweeping = true;
         let positions =
             (self.splits.iter()).map(|split| (TopicPartition::clone(&split.topic_partition), split.position));
-        self.fetcher = FetcherHandle::spawn(&self.reading, &self.context, positions.collect(), None);
+        self.fetcher = FetcherHandle::spawn(
+            &self.reading,
+            &self.context,
+            positions.collect(),
+            PositionOrigin::default(),
+        );
     }
 
     /// Ends a sweep whose rows have all been emitted. Returns the marker that deletes the other rows, unless they stay.
@@ -348,7 +376,9 @@ impl KafkaReader {
             topic_partition,
             position,
             emitted,
+            other_tables,
             failed_offsets,
+            first_end,
             cut,
             ..
         } = &mut self.splits[split];
@@ -424,10 +454,12 @@ impl KafkaReader {
                     context: &self.context,
                     topic_partition,
                     record,
+                    is_newer_than_attempt: first_end.is_some_and(|end| record.offset >= end),
                 };
-                let step = emitted
-                    .snapshots
-                    .take(self.rows.take_snapshot_row(), may_sweep, &place);
+                let step =
+                    emitted
+                        .snapshots
+                        .take(self.rows.take_snapshot_row(), other_tables, may_sweep, &place);
                 if !matches!(step, Ok(SnapshotStep::Emit)) {
                     self.rows.discard_last(rows);
                     // The rows before it are emitted first.
@@ -510,6 +542,10 @@ impl KafkaReader {
     fn stored_position(&self, split: &PartitionSplit) -> Option<PartitionPosition> {
         let mut position = split.position;
         position.emitted = split.emitted;
+        if self.reading.changelog == Changelog::Retract && split.has_read_first_end() {
+            let snapshots = &mut position.emitted.snapshots;
+            snapshots.expire_acceptances(&self.reading.table, &self.context);
+        }
         if self.context.feature_level < KAFKA_SWEEPS {
             position = position.without_sweeps();
         }
@@ -658,7 +694,7 @@ impl SourceReader for KafkaReader {
                 || split.position.is_at_end()
                 || match self.reading.cut {
                     Some(_) => split.is_at_cut(),
-                    None => split.first_end.is_some_and(|end| split.position.next >= end),
+                    None => split.has_read_first_end(),
                 }
         };
         self.listed && self.splits.iter().all(is_read)
@@ -687,6 +723,10 @@ impl SourceReader for KafkaReader {
             self.saved
                 .push((TopicPartition::clone(&split.topic_partition), position));
             states.push(position.to_split(&split.topic_partition));
+            // The flag is stored only from its feature level on.
+            if position.emitted.snapshots.has_several_tables {
+                states.extend(split.other_tables.to_split(&split.topic_partition));
+            }
         }
         if states.is_empty() {
             states.push(placeholder_split());

@@ -1,11 +1,12 @@
 //! Whether a topic still has the records that a job would read again.
 
-use super::errors;
-use super::position::PartitionPosition;
+use super::position::{PartitionPosition, TopicPartition};
 use super::source::{OffsetSpec, SourceConfig};
-use holdfast_dataflow::connector::{ConnectorError, Replay};
-use holdfast_kafka_client::{At, Error, KafkaCluster, TopicId};
+use super::{errors, start};
+use holdfast_dataflow::connector::{ConnectorError, Replay, SplitState};
+use holdfast_kafka_client::{At, Error, KafkaCluster, TopicId, TopicMetadata};
 use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
 use std::time::Duration;
 
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(5);
@@ -34,6 +35,58 @@ pub(super) fn check(reading: &SourceConfig, replay: &Replay) -> Result<(), Conne
         Ok(None)
     })?;
     obstacle.map_or(Ok(()), |reason| Err(ConnectorError::conflict(reason)))
+}
+
+/// See [`holdfast_dataflow::connector::Source::missing_input`].
+pub(super) fn missing_input(
+    reading: &Arc<SourceConfig>,
+    read: &[SplitState],
+) -> Result<Option<String>, ConnectorError> {
+    let cluster = KafkaCluster::new(reading.settings.clone(), REQUEST_TIMEOUT);
+    let config = Arc::clone(reading);
+    let (topics, oldest) = errors::wait(DEADLINE, move || async move {
+        oldest_offsets(&cluster, &config).await
+    })?;
+    if read.is_empty() {
+        let trimmed = oldest.iter().find(|(_, offset)| **offset > 0);
+        return Ok(trimmed.map(|(topic_partition, _)| format!("{topic_partition} no longer has offset 0")));
+    }
+    for (topic_partition, position) in PartitionPosition::of_splits(read)? {
+        let (name, first) = (&topic_partition.topic, position.first);
+        if position.next <= first || !reading.topics.contains(name) {
+            continue;
+        }
+        let topic = topics.iter().find(|topic| topic.name == *name);
+        if topic.is_none_or(|topic| position.is_of_other_topic(topic)) {
+            return Ok(Some(format!("topic '{name}' was deleted")));
+        }
+        if oldest.get(&topic_partition) > Some(&first) {
+            return Ok(Some(format!("{topic_partition} no longer has offset {first}")));
+        }
+    }
+    Ok(None)
+}
+
+/// The table's topics, and the oldest offset of each of their partitions.
+async fn oldest_offsets(
+    cluster: &KafkaCluster,
+    reading: &SourceConfig,
+) -> Result<(Vec<TopicMetadata>, BTreeMap<TopicPartition, i64>), Error> {
+    let topics = cluster
+        .with_retries(async || start::discover(cluster, &reading.topics).await)
+        .await?;
+    let mut oldest = BTreeMap::new();
+    for topic in &topics {
+        let partitions: Vec<i32> = topic.partitions.iter().map(|partition| partition.index).collect();
+        let offsets = cluster
+            .offsets(&topic.name, &partitions, At::Earliest, false)
+            .await?;
+        for (partition, offset) in offsets {
+            let topic = topic.name.clone();
+            oldest.insert(TopicPartition { topic, partition }, offset);
+        }
+    }
+    Ok((topics, oldest))
 }
 
 /// Why a topic may lack records that were read, as the rest of a sentence about it.

@@ -95,7 +95,7 @@ impl SourceConfig {
         })
     }
 
-    /// Whether a job without positions starts at whatever is oldest when it first fetches.
+    /// Whether a partition without a position or a group offset starts at whatever is oldest when it first fetches.
     pub(super) fn starts_at_oldest(&self) -> bool {
         let falls_back = self.begin == OffsetSpec::Group && self.reset == Some(At::Earliest);
         self.cut.is_none() && (self.begin == OffsetSpec::At(At::Earliest) || falls_back)
@@ -268,6 +268,10 @@ impl Source for KafkaSource {
 
     fn check_replay(&self, replay: &holdfast_dataflow::connector::Replay) -> Result<(), ConnectorError> {
         super::replay::check(&self.reading, replay)
+    }
+
+    fn missing_input(&self, read: &[SplitState]) -> Result<Option<String>, ConnectorError> {
+        super::replay::missing_input(&self.reading, read)
     }
 
     fn log_extents(&self) -> Result<BTreeMap<String, LogExtent>, ConnectorError> {

@@ -7,7 +7,7 @@ use holdfast_common::JobId;
 use holdfast_dataflow::connector::SourceContext;
 use holdfast_dataflow::takeover::MidInputStart;
 use holdfast_kafka_client::{At, CommittedOffset, Error, KafkaCluster, ResponseError, TopicMetadata};
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 /// For a group's coordinator: a new cluster makes the topic of offsets when the first group is asked for.
@@ -98,6 +98,8 @@ fn start_group_name(prefix: &str, job: JobId, fingerprint: u32) -> String {
 #[derive(Default)]
 pub(super) struct StartingPositions {
     pub(super) positions: Vec<(TopicPartition, PartitionPosition)>,
+    /// The partitions that continue at an offset of the table's group.
+    pub(super) continued: BTreeSet<TopicPartition>,
     /// See [`holdfast_dataflow::connector::SourceReader::mid_input_start`].
     pub(super) mid_input: Option<MidInputStart>,
 }
@@ -143,7 +145,13 @@ pub(super) async fn positions_in(
         let mut starts = query.offsets(&reading.begin).await?;
         let continues_job =
             reading.begin == OffsetSpec::Group && starts.values().any(|start| start.offset > 0);
-        query.reset_out_of_range(&mut starts, context).await?;
+        if reading.begin == OffsetSpec::Group {
+            let committed = topic_partitions
+                .iter()
+                .filter(|p| starts.contains_key(&p.partition));
+            beginning.continued.extend(committed.cloned());
+        }
+        query.reset_beyond_end(&mut starts, context).await?;
         query.complete(&mut starts, fallback).await?;
         if let Some(cut) = &reading.cut {
             for topic_partition in &topic_partitions {
@@ -301,8 +309,9 @@ impl OffsetQuery<'_> {
         }
     }
 
-    /// Applies `auto.offset.reset` to the offsets of a group or of the script that the log does not have.
-    async fn reset_out_of_range(
+    /// Applies `auto.offset.reset` to the offsets of a group or of the script that the log has never reached. An offset that
+    /// retention has deleted stays, and the first fetch blocks at it.
+    async fn reset_beyond_end(
         &self,
         starts: &mut PartitionOffsets,
         context: &SourceContext,
@@ -312,9 +321,6 @@ impl OffsetQuery<'_> {
             return Ok(());
         };
         let (cluster, topic) = (self.cluster, &self.topic.name);
-        let oldest = cluster
-            .offsets(topic, &self.partitions, At::Earliest, false)
-            .await?;
         let ends = cluster
             .offsets(topic, &self.partitions, At::Latest, false)
             .await?;
@@ -323,13 +329,13 @@ impl OffsetQuery<'_> {
                 continue;
             };
             let offset = start.offset;
-            if (oldest.get(&partition)..=ends.get(&partition)).contains(&Some(&offset)) {
+            if ends.get(&partition).is_none_or(|end| offset <= *end) {
                 continue;
             }
             let what = "offset resets by 'properties.auto.offset.reset'";
             context.warnings.report(what, 1, || {
                 format!(
-                    "topic '{topic}', partition {partition} does not have offset {offset}, so reading starts at offset {}",
+                    "topic '{topic}', partition {partition} ends before offset {offset}, so reading starts at offset {}",
                     target.offset
                 )
             });

@@ -300,14 +300,17 @@ fn kafka_tells_of_deleted_records_and_bad_ones() {
         assert_eq!(kafka.committed(&input, &input)?, 1);
         kafka.produce(&input, (1..4).map(|id| json!({ "id": id })))?;
         kafka.trim(&input, 3)?;
-        let behind = copy("")?;
+        // The group has a position, so `auto.offset.reset` does not apply.
+        let behind = copy(reset)?;
         wait::until_true("a loss", LATER, || {
             let blocked = cluster.rest().get(&format!("/v1/jobs/{}", behind.0), SOON)?["standstill"].clone();
             let error = blocked["error"].as_str().unwrap_or_default();
             Ok(blocked["loss"].is_string() && error.contains("no longer has offset 1: retention"))
         })?;
-        cluster.cancel(&behind)?;
-        cluster.wait_state(&copy(reset)?, "FINISHED", LATER)?;
+        wait::until_true("the end after an acceptance", LATER, || {
+            cluster.cli(&["accept", &behind.0])?;
+            Ok(cluster.rest().get(&format!("/v1/jobs/{}", behind.0), SOON)?["state"] == "FINISHED")
+        })?;
         assert_eq!(kafka.consume(&output)?, [r#"{"id":0}"#, r#"{"id":3}"#]);
         kafka.produce(&input, ["no JSON"])?;
         fails_with(cluster, &copy(reset)?, "partition 0, offset 4")

@@ -157,6 +157,7 @@ impl KafkaFetcher {
         known: &mut DiscoveredTopics,
     ) -> Result<(), Error> {
         let mut added = Vec::new();
+        let mut new_topics = BTreeSet::new();
         for topic in topics {
             let mut topic_partitions = start::assigned_partitions(topic, &self.context);
             topic_partitions
@@ -164,6 +165,12 @@ impl KafkaFetcher {
             if topic_partitions.is_empty() {
                 continue;
             }
+            if self.origin.topics.contains(topic) || known.topics.get(&topic.name) == Some(&topic.id) {
+                let position = PartitionPosition::in_topic(topic, 0, i64::MAX);
+                added.extend(topic_partitions.into_iter().map(|split| (split, position)));
+                continue;
+            }
+            new_topics.insert(topic.name.clone());
             let numbers: Vec<i32> = topic_partitions
                 .iter()
                 .map(|topic_partition| topic_partition.partition)
@@ -180,10 +187,16 @@ impl KafkaFetcher {
                 added.push((topic_partition, position));
             }
         }
+        if !known.has_refreshed {
+            let offsets = added
+                .iter()
+                .map(|(split, position)| (split.clone(), position.next));
+            self.start_offsets.borrow_mut().extend(offsets);
+        }
         if !added.is_empty() || !(known.is_announced || topics.is_empty()) {
             known.is_announced = true;
             self.send(FetcherEvent::Partitions(added.clone())).await;
-            self.follow(added, true);
+            self.follow(added, |split| new_topics.contains(&split.topic));
         }
         Ok(())
     }

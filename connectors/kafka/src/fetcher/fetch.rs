@@ -283,6 +283,7 @@ impl KafkaFetcher {
                     .or((!catching_up.has_earlier_rows).then_some(now_ms));
                 from.is_first_pass = !catching_up.has_earlier_rows;
                 catching_up.advance(position, fetched.high_watermark, now_ms);
+                catching_up.expire_acceptances(position, &self.reading.table, &self.context.warnings);
             }
             partition_state.validated_in = fetched.leader_epoch;
             partition_state.last_fetch = LastFetch::Served;
@@ -342,18 +343,14 @@ impl KafkaFetcher {
             "{topic_partition} no longer has offset {next}: retention has deleted records that were not read"
         );
         // The next attempt meets the gap where it starts, as does the one after the acceptance.
-        if self
-            .start_offsets
-            .get(topic_partition)
-            .is_some_and(|start| *start != next)
-        {
+        if self.start_offsets.borrow().get(topic_partition) != Some(&next) {
             return Err(Error::DataLoss(event));
         }
         let message = format!(
             "{event}. If you accept this loss, each such partition continues at its earliest offset, and the result lacks those \
              records; raise the topic's retention"
         );
-        let occurrence = format!("{} {:?}", self.reading.table, self.restored);
+        let occurrence = format!("{} {:?}", self.reading.table, self.origin.digest);
         self.block_unless_accepted(&Loss::new(EXPIRED_RECORDS, &occurrence, message))?;
         Ok(oldest)
     }

@@ -11,7 +11,7 @@ mod last_record;
 pub(super) mod pace;
 mod partition_state;
 
-use super::position::{PartitionPosition, TopicPartition};
+use super::position::{KnownTopics, PartitionPosition, TopicPartition};
 use super::reader::STARTUP_RETRY_TIMEOUT;
 use super::source::SourceConfig;
 use super::{errors, group, start};
@@ -62,6 +62,17 @@ pub(super) enum FetcherEvent {
 
 pub(super) type CheckpointedPositions = Vec<(TopicPartition, PartitionPosition)>;
 
+/// Where a fetcher's first positions come from.
+#[derive(Default)]
+pub(super) struct PositionOrigin {
+    /// The [`PartitionPosition::digest`] of the restored checkpoint. `None` at the first start.
+    pub(super) digest: Option<u64>,
+    /// The topics in that checkpoint.
+    pub(super) topics: KnownTopics,
+    /// At the first start, the partitions that continue at an offset of the table's group.
+    pub(super) continued: BTreeSet<TopicPartition>,
+}
+
 /// The parts of [`Self::run`] share it on one thread; none holds a borrow while it waits.
 struct KafkaFetcher {
     cluster: KafkaCluster,
@@ -73,10 +84,9 @@ struct KafkaFetcher {
     /// When the reader expects its next barrier, if records can wait for that.
     next_barrier: watch::Receiver<Option<Instant>>,
     partitions: RefCell<BTreeMap<TopicPartition, PartitionState>>,
-    /// See [`PartitionPosition::digest`]. `None` at the first start.
-    restored: Option<u64>,
-    /// Where the partitions were when the fetcher began.
-    start_offsets: BTreeMap<TopicPartition, i64>,
+    origin: PositionOrigin,
+    /// Where the partitions were when the fetcher began, with those that its first metadata have added.
+    start_offsets: RefCell<BTreeMap<TopicPartition, i64>>,
     /// How many splits the reader was given.
     splits: Cell<usize>,
     /// How many partitions the table's topics had in the last metadata.
@@ -106,8 +116,11 @@ impl FetcherHandle {
         reading: &Arc<SourceConfig>,
         context: &SourceContext,
         splits: Vec<(TopicPartition, PartitionPosition)>,
-        restored: Option<u64>,
+        origin: PositionOrigin,
     ) -> Self {
+        let start_offsets = splits
+            .iter()
+            .map(|(split, position)| (split.clone(), position.next));
         let (arrivals_in, arrivals) = mpsc::channel(ARRIVALS_MAX);
         let (progress, progress_out) = watch::channel(CheckpointedPositions::new());
         let (paused, paused_out) = watch::channel(BTreeSet::new());
@@ -120,11 +133,8 @@ impl FetcherHandle {
             paused: paused_out,
             next_barrier: next_barrier_out,
             partitions: RefCell::default(),
-            restored,
-            start_offsets: (splits
-                .iter()
-                .map(|(split, position)| (split.clone(), position.next)))
-            .collect(),
+            origin,
+            start_offsets: RefCell::new(start_offsets.collect()),
             splits: Cell::default(),
             table_partitions: Cell::default(),
             last_error: RefCell::default(),
@@ -151,8 +161,11 @@ impl KafkaFetcher {
         splits: Vec<(TopicPartition, PartitionPosition)>,
         progress: watch::Receiver<CheckpointedPositions>,
     ) {
-        let is_restored = self.restored.is_some();
-        self.follow(splits, !is_restored && self.reading.starts_at_oldest());
+        let is_restored = self.origin.digest.is_some();
+        let starts_at_oldest = !is_restored && self.reading.starts_at_oldest();
+        self.follow(splits, |split| {
+            starts_at_oldest && !self.origin.continued.contains(split)
+        });
         if is_restored {
             self.partitions
                 .borrow_mut()
@@ -183,13 +196,16 @@ impl KafkaFetcher {
         self.splits.replace(self.splits.get() + 1)
     }
 
-    fn follow(&self, splits: Vec<(TopicPartition, PartitionPosition)>, wants_oldest: bool) {
+    fn follow(
+        &self,
+        splits: Vec<(TopicPartition, PartitionPosition)>,
+        wants_oldest: impl Fn(&TopicPartition) -> bool,
+    ) {
         let mut partitions = self.partitions.borrow_mut();
         for (topic_partition, position) in splits {
-            partitions.insert(
-                topic_partition,
-                PartitionState::new(self.next_split(), position, wants_oldest),
-            );
+            let partition_state =
+                PartitionState::new(self.next_split(), position, wants_oldest(&topic_partition));
+            partitions.insert(topic_partition, partition_state);
         }
     }
 

@@ -1,9 +1,12 @@
 //! Readers whose topic lacks input or has other input than they have read, against the mock broker.
 
+use super::KafkaSource;
 use super::harness::KafkaHarness;
+use super::mock::Log;
 use super::reading::{failure, read};
 use holdfast_common::CheckpointId;
 use holdfast_dataflow::compatibility::SourceEdits;
+use holdfast_dataflow::connector::{Source, SplitState};
 
 const EARLIEST: &str = "scan.startup.mode=earliest-offset";
 
@@ -102,11 +105,76 @@ fn one_acceptance_covers_the_partitions_behind_retention_and_no_later_gap() {
 }
 
 #[test]
-fn a_start_that_the_topic_does_not_have_follows_auto_offset_reset() {
+fn a_start_that_retention_has_deleted_is_a_loss_whatever_auto_offset_reset_says() {
+    for reset in ["earliest", "latest"] {
+        let (mut harness, mock) = KafkaHarness::mocked(1);
+        mock.state().append(0, 0..5);
+        mock.state().logs[0].start = 3;
+        let table = harness.table(&format!(
+            "scan.startup.mode=specific-offsets|scan.startup.specific-offsets=partition:0,offset:1|\
+             properties.auto.offset.reset={reset}"
+        ));
+        let mut blocked = harness.reader(&table);
+        let loss = harness.accept_next_loss(&mut blocked);
+        assert!(loss.contains("no longer has offset 1"), "{loss}");
+        assert_eq!(read(&mut harness.reader(&table), 2), [3, 4]);
+    }
+}
+
+#[test]
+fn a_partition_that_was_added_during_a_stop_starts_at_offset_0() {
+    for is_adapted in [false, true] {
+        let (mut harness, mock) = KafkaHarness::mocked(1);
+        mock.state().append(0, [9]);
+        let table = harness.table(EARLIEST);
+        let mut reader = harness.reader(&table);
+        read(&mut reader, 1);
+        let mut checkpoint = reader.snapshot().unwrap();
+        drop(reader);
+        mock.state().logs.push(Log::default());
+        mock.state().append(1, 0..4);
+        mock.state().logs[1].start = 2;
+        if is_adapted {
+            checkpoint = harness
+                .adapted(EARLIEST, &checkpoint, &SourceEdits::default())
+                .unwrap();
+            assert_eq!(checkpoint.len(), 2);
+        }
+        let mut blocked = harness.restored_reader(&table, checkpoint.clone());
+        let loss = harness.accept_next_loss(&mut blocked);
+        assert!(loss.contains("partition 1 no longer has offset 0"), "{loss}");
+        assert_eq!(read(&mut harness.restored_reader(&table, checkpoint), 2), [2, 3]);
+    }
+}
+
+#[test]
+fn a_rerun_misses_only_the_records_that_the_earlier_job_has_read() {
+    let (harness, mock) = KafkaHarness::mocked(1);
+    mock.state().append(0, 0..5);
+    let table = harness.table(EARLIEST);
+    let missing = |splits: &[SplitState]| {
+        let source = KafkaSource::new(&table).unwrap();
+        source.missing_input(splits).unwrap().unwrap_or_default()
+    };
+    assert_eq!(missing(&[]), "");
+    mock.state().logs[0].start = 2;
+    let mut reader = harness.reader(&table);
+    read(&mut reader, 3);
+    let checkpoint = reader.snapshot().unwrap();
+    drop(reader);
+    assert_eq!(missing(&checkpoint), "");
+    assert!(missing(&[]).ends_with("no longer has offset 0"));
+    mock.state().logs[0].start = 3;
+    assert!(missing(&checkpoint).ends_with("no longer has offset 2"));
+    mock.state().recreate(1);
+    assert!(missing(&checkpoint).ends_with("was deleted"));
+}
+
+#[test]
+fn a_start_beyond_the_end_follows_auto_offset_reset() {
     for (start, reset, next) in [
-        (1, "earliest", 3),
-        (1, "latest", 5),
         (9, "earliest", 3),
+        (9, "latest", 5),
         (4, "latest", 4),
         (5, "earliest", 5),
     ] {
