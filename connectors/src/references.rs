@@ -42,7 +42,7 @@ const FILE_BYTES_MAX: u64 = 1 << 20;
 #[derive(Debug, thiserror::Error)]
 enum ReferenceError {
     #[error(
-        "invalid reference; expected ${{env:NAME}} or ${{file:/absolute/path}}; write $${{ for the text ${{"
+        "invalid reference; expected ${{env:NAME}} or ${{file:/absolute/path}}; write $${{env: for the text ${{env:"
     )]
     Malformed,
     #[error("this worker has no environment variable {0}, or it is not UTF-8; start every worker with it")]
@@ -401,6 +401,11 @@ impl Source for Deferred<Arc<dyn Source>> {
     fn check_replay(&self, replay: &holdfast_dataflow::connector::Replay) -> ConnectorResult<()> {
         self.run(|table| self.connectors.source(table)?.check_replay(replay))
             .map(drop)
+    }
+
+    fn missing_input(&self, read: &[SplitState]) -> Result<Option<String>, ConnectorError> {
+        self.run(|table| self.connectors.source(table)?.missing_input(read))
+            .map(|missing| missing.inner)
     }
 
     fn log_extents(&self) -> Result<BTreeMap<String, LogExtent>, ConnectorError> {

@@ -168,6 +168,15 @@ pub trait Source: Send + Sync {
         Err(ConnectorError::conflict("its rows may have changed".to_owned()))
     }
 
+    /// Names input that an endless job has `read`, and that is gone. `read` is empty if that job's positions are unknown. Runs
+    /// on a coordinator, and may block.
+    ///
+    /// # Errors
+    /// If the input cannot be asked.
+    fn missing_input(&self, _read: &[SplitState]) -> Result<Option<String>, ConnectorError> {
+        Ok(None)
+    }
+
     /// By split, what the server has of a log that a takeover can read up to a [`TableSpec::cut`]. It may block.
     ///
     /// # Errors

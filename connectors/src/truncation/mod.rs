@@ -102,6 +102,10 @@ impl Source for TruncatingSource {
         })
     }
 
+    fn missing_input(&self, read: &[SplitState]) -> Result<Option<String>, ConnectorError> {
+        self.inner.missing_input(&without_tallies(read))
+    }
+
     fn log_extents(&self) -> Result<BTreeMap<String, LogExtent>, ConnectorError> {
         self.inner.log_extents()
     }

@@ -123,6 +123,12 @@ pub(super) async fn is_same_slot(api: &Api, one: &TableSpec, other: &TableSpec) 
     own.is_some() && own == identity(other).await
 }
 
+/// Whether a table's server answers that it does not have the table's slot.
+pub(super) async fn is_slot_gone(api: &Api, table: &TableSpec) -> bool {
+    let slot = ask(api, table, |source| source.find_leftover()).await;
+    matches!(slot, Ok(None))
+}
+
 async fn look_up(api: &Api, named: TablesOfJobs) -> Vec<SlotUser> {
     let mut answers: BTreeMap<Vec<(String, String)>, SlotLookup> = BTreeMap::new();
     let mut users = Vec::new();

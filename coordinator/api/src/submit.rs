@@ -4,7 +4,7 @@ use super::catalogs::change_catalogs;
 use super::config::with_request;
 use super::job_request::{JobRequest, QueryPairs, requested_rules};
 use super::operations::new_job::{NewJob, plan_new_job};
-use super::operations::other_jobs::slot_of_sibling;
+use super::operations::other_jobs::{has_name_by_chance, slot_of_sibling};
 use super::persistent_catalog::{self, read_statements, require_secrets};
 use super::recovery::require_data_served;
 use super::user_code::{ScriptAuthor, admit_plan, require_artifacts};
@@ -334,11 +334,14 @@ pub(crate) async fn submit(
         let (initial_state, report) = restore
             .map(|restore| (Box::new(restore.initial_state), restore.report))
             .unzip();
+        let asks_for_unique_name = headers
+            .get(header::IF_NONE_MATCH)
+            .is_some_and(|value| value == "*");
+        let has_unique_name =
+            asks_for_unique_name && !has_name_by_chance(&api, &planned.graph, request.resumes).await;
         let options = SubmitOptions {
             initial_state,
-            has_unique_name: headers
-                .get(header::IF_NONE_MATCH)
-                .is_some_and(|value| value == "*"),
+            has_unique_name,
         };
         siblings.push(Arc::clone(&planned.graph));
         prepared.push((script, PreparedSubmission::Planned(planned, key, options), report));

@@ -163,7 +163,7 @@ fn submit(state: &mut State, command: &Command) -> ApplyResult {
         |job: &&Arc<Job>| options.has_unique_name && job.name == *name && !job.status.is_terminal();
     if let Some(other) = state.jobs.values().find(is_namesake) {
         return Err(Rejection::Conflict(format!(
-            "job {} already has the name '{name}'",
+            "job {} already has the name '{name}'; update that job, or set another 'pipeline.name'",
             other.id
         )));
     }

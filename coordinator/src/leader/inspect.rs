@@ -235,7 +235,10 @@ async fn manifest_copy(
 }
 
 /// The splits of all subtasks of a source of `plan`; `None` if some cannot be read.
-async fn splits(
+///
+/// # Errors
+/// If the storage does not answer.
+pub async fn splits(
     store: &dyn Snapshots,
     manifest: Option<Arc<Manifest>>,
     plan: &JobTopology,

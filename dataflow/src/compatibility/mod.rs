@@ -73,7 +73,7 @@ pub use report::{ChangedSetting, StateEntry, StateOutcome, StateReport};
 pub use rewinding::{LaterOutput, keeps_rows, on_fallback, rewind, rewind_again, shared_sinks};
 pub use source_edits::SourceEdits;
 pub use steps::{CompareOptions, compare_with};
-pub use table::{TableIdentity, may_share_data};
+pub use table::{TableIdentity, may_share_data, may_share_server};
 pub use takeover::backfillable_sinks;
 pub use update_history::UpdateHistory;
 pub use user_code::FunctionCode;

@@ -6,6 +6,7 @@ use super::search_path::SearchPath;
 use super::values::digest;
 use crate::descriptor::{LocationOption, OptionRole, SinkKind};
 use crate::graph::TableSpec;
+use holdfast_common::config::address::is_loopback;
 use holdfast_common::location::{Location, StoreKind};
 use holdfast_common::secrets::is_secret;
 use serde::{Deserialize, Serialize};
@@ -94,9 +95,12 @@ impl TableIdentity {
     }
 }
 
-/// Whether two tables have the same data, or may name it in two spellings. Servers do not count, since one has many addresses.
+/// Whether two tables have the same data, or may name it in two spellings.
 #[must_use]
 pub fn may_share_data(one: &TableSpec, other: &TableSpec) -> bool {
+    if !may_share_server(one, other) {
+        return false;
+    }
     if TableIdentity::of(one).continues(&TableIdentity::of(other)) {
         return true;
     }
@@ -114,6 +118,42 @@ pub fn may_share_data(one: &TableSpec, other: &TableSpec) -> bool {
                 && end_alike(&name.to_lowercase(), &other_name.to_lowercase(), '.')
         }
         None => is_path(one) && is_path(other) && end_alike(name, other_name, '/'),
+    }
+}
+
+/// Whether two tables may be on one server: no option that both have gives them different addresses.
+#[must_use]
+pub fn may_share_server(one: &TableSpec, other: &TableSpec) -> bool {
+    one.options.iter().all(|(key, own)| {
+        let is_server = one.descriptor.role_of(key) == Some(OptionRole::Server);
+        let theirs = other.options.get(key).filter(|_| is_server);
+        theirs.is_none_or(|theirs| may_share_address(own, theirs))
+    })
+}
+
+/// Whether two values of an option may have an address in common. A reference may be any address.
+fn may_share_address(one: &str, other: &str) -> bool {
+    let is_unknown =
+        |value: &str| addresses(value).next().is_none() || addresses(value).any(|own| own.contains("${"));
+    let is_same = |one: &str, other: &str| {
+        let (host, port) = host_and_port(one);
+        let (other_host, other_port) = host_and_port(other);
+        let is_same_host =
+            host.eq_ignore_ascii_case(other_host) || (is_loopback(host) && is_loopback(other_host));
+        is_same_host
+            && port
+                .zip(other_port)
+                .is_none_or(|(port, other_port)| port == other_port)
+    };
+    is_unknown(one)
+        || is_unknown(other)
+        || addresses(one).any(|own| addresses(other).any(|theirs| is_same(own, theirs)))
+}
+
+fn host_and_port(address: &str) -> (&str, Option<&str>) {
+    match address.rsplit_once(':') {
+        Some((host, port)) if !host.contains(':') || host.ends_with(']') => (host, Some(port)),
+        _ => (address, None),
     }
 }
 
@@ -268,6 +308,29 @@ pub(crate) fn takes_upserts(table: &TableSpec) -> bool {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn another_address_is_another_server() {
+        for (one, other, expected) in [
+            (
+                "jdbc:postgresql://localhost/shop",
+                "jdbc:postgresql://127.0.0.1:5432/shop?ssl=true",
+                true,
+            ),
+            (
+                "jdbc:postgresql://db:5432/shop",
+                "jdbc:postgresql://db:5433/shop",
+                false,
+            ),
+            ("jdbc:mysql://staging/shop", "jdbc:mysql://production/shop", false),
+            ("a:9092,b:9092", "B:9092,c:9092", true),
+            ("[::1]:9092", "localhost:9092", true),
+            ("${env:BROKERS}", "a:9092", true),
+            ("6379", "6380", false),
+        ] {
+            assert_eq!(may_share_address(one, other), expected, "{one} and {other}");
+        }
+    }
 
     #[test]
     fn a_name_may_leave_out_its_schema_or_its_working_directory() {

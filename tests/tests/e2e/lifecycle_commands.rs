@@ -423,6 +423,39 @@ INSERT INTO copies SELECT n FROM numbers;",
 }
 
 #[test]
+fn totals_run_again_only_while_their_input_has_all_files() {
+    with_cluster("commands-rerun", options(1), |cluster| {
+        let (home, out) = (cluster.home(), cluster.out("counts"));
+        let script = format!(
+            "SET 'pipeline.name' = 'counts'; SET 'execution.checkpointing.interval' = '100 ms';
+CREATE TABLE numbers (n INT) WITH ('connector' = 'filesystem', 'path' = '{}', 'format' = 'csv',
+  'source.monitor-interval' = '50 ms');
+CREATE TABLE counts (n INT, c BIGINT) WITH ('connector' = 'filesystem', 'path' = '{}', 'format' = 'debezium-json');
+INSERT INTO counts SELECT n, COUNT(*) FROM numbers GROUP BY n;",
+            home.join("in").display(),
+            out.display()
+        );
+        std::fs::write(home.join("job.sql"), &script)?;
+        std::fs::create_dir(home.join("in"))?;
+        std::fs::write(home.join("in/a"), "1\n")?;
+        for rows in 1..=2 {
+            let job = cluster.submit_running(&script)?;
+            wait::until_true("the count", SOON, || Ok(visible_lines(&out)?.len() == rows))?;
+            cluster.cancel(&job)?;
+            cluster.wait_state(&job, "CANCELED", SOON)?;
+        }
+        std::fs::remove_file(home.join("in/a"))?;
+        cli(
+            cluster,
+            "run -d job.sql",
+            1,
+            &["file 'a' was removed", "holdfast update"],
+        )?;
+        cli(cluster, "run -d -n job.sql", 0, &["submitted"]).map(drop)
+    });
+}
+
+#[test]
 fn run_refuses_a_running_job_and_up_continues_it() {
     with_cluster("commands-twice", options(1), |cluster| {
         write_script(cluster, "job.sql", "sums", SUMS)?;

@@ -139,6 +139,10 @@ impl Source for PausableSource {
         self.source.check_replay(replay)
     }
 
+    fn missing_input(&self, read: &[SplitState]) -> Result<Option<String>, ConnectorError> {
+        self.source.missing_input(read)
+    }
+
     fn log_extents(&self) -> Result<BTreeMap<String, LogExtent>, ConnectorError> {
         self.source.log_extents()
     }

@@ -41,6 +41,50 @@ pub(super) fn check(table: &FileTable, format: &FileCodec, replay: &Replay) -> R
     }
 }
 
+/// See [`holdfast_dataflow::connector::Source::missing_input`].
+pub(super) fn missing_file(
+    table: &FileTable,
+    format: &FileCodec,
+    read: &[SplitState],
+) -> Result<Option<String>, ConnectorError> {
+    if read.is_empty() {
+        return Ok(None);
+    }
+    let files = table.files()?;
+    let by_object: BTreeMap<u64, &ListedFile> = files.values().map(|file| (file.stat.object, file)).collect();
+    for split in splits(read) {
+        let position = FilePosition::decode(&split.split_id, &split.position)?;
+        let name = position.moved_to.as_deref().unwrap_or(file_of(&split.split_id));
+        let renamed = position
+            .identity
+            .and_then(|identity| by_object.get(&identity.object).copied());
+        let mut is_there = position.offset == 0;
+        for file in files.get(name).into_iter().chain(renamed) {
+            is_there = is_there || has_read_rows(file, format, &position)?;
+        }
+        if !is_there {
+            return Ok(Some(format!("file '{name}' was removed or replaced")));
+        }
+    }
+    Ok(None)
+}
+
+/// Whether a file has the rows before a position, also if it was copied or has grown.
+fn has_read_rows(
+    file: &ListedFile,
+    format: &FileCodec,
+    position: &FilePosition,
+) -> Result<bool, ConnectorError> {
+    let stat = &file.stat;
+    if stat.size == position.size && stat.mtime_ns == position.mtime_ns {
+        return Ok(true);
+    }
+    // An object that the job was still reading has no size in its position.
+    let may_have_grown = !file.path.is_immutable() || position.size == 0;
+    let may_have_rows = position.tail.is_some() || stat.size >= position.size;
+    Ok(may_have_grown && may_have_rows && has_same_content(file, format, position)?)
+}
+
 fn splits(all: &[SplitState]) -> impl Iterator<Item = &SplitState> {
     all.iter()
         .filter(|split| ![LISTED, super::repeated_snapshots::SPLIT_ID].contains(&split.split_id.as_str()))

@@ -232,6 +232,12 @@ impl Source for FileSource {
         super::replay::check(&self.table_for_reader()?, &self.format, &replay)
     }
 
+    fn missing_input(&self, read: &[SplitState]) -> Result<Option<String>, ConnectorError> {
+        let mut read = read.to_vec();
+        self.table.take_pruned(&mut read);
+        super::replay::missing_file(&self.table_for_reader()?, &self.format, &read)
+    }
+
     fn adapt_splits(
         &self,
         _context: &SourceContext,

@@ -1,4 +1,4 @@
-//! The acceptance of a loss that blocks a job, and the refusal of an update that would pass one unnoticed.
+//! The acceptance of a loss that blocks a job, and the refusal of an update or a restore that would pass one unnoticed.
 
 use super::restore::allows_loss;
 use super::{job_of, require_feature};
@@ -39,7 +39,7 @@ pub(super) fn unaccepted_loss(job: &Job, planned: &JobGraph) -> Option<String> {
         false => format!("`holdfast accept {} {loss}`", job.id),
     };
     Some(format!(
-        "job {0} has met the loss {loss}, which another script does not repair; `holdfast exceptions {0}` describes it. Accept it \
+        "job {0} has met the loss {loss}, which no update or restore repairs; `holdfast exceptions {0}` describes it. Accept it \
          with {command}",
         job.id
     ))

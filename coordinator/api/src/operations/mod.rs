@@ -6,6 +6,7 @@ mod losses;
 pub(super) mod new_job;
 pub(super) mod other_jobs;
 mod replaced_state;
+mod reruns;
 mod rescales;
 mod resnapshots;
 pub(super) mod restore;

@@ -2,20 +2,22 @@
 //! none.
 
 use super::losses::unaccepted_loss;
-use super::other_jobs::{duplicate, lost_totals, taken_slot};
+use super::other_jobs::{duplicate, taken_slot};
+use super::reruns::lost_rows;
 use super::restore::{Restore, allows_loss, refusal, restore};
 use super::updates::is_same_job;
 use super::{conflict, job_of};
 use crate::job_request::JobRequest;
 use crate::submit::{FixedPlanSettings, planned_with};
 use crate::{Api, ApiError};
+use holdfast_common::JobId;
 use holdfast_common::config::options::RECOVERY_PATH;
 use holdfast_coordinator::leader::autoscaler::out_of_range;
 use holdfast_dataflow::compatibility::{JobDescription, shared_sinks};
 use holdfast_dataflow::graph::JobGraph;
 use holdfast_dataflow::operator::{EventTimeRole, StateReuse};
 use holdfast_machine::ancestry::LastState;
-use holdfast_machine::state::{Job, JobStatus};
+use holdfast_machine::state::{Checkpoint, Job, JobStatus};
 use holdfast_plan_cache::PlannedJob;
 use holdfast_rest::model::Resumption;
 use holdfast_storage::SnapshotStore;
@@ -58,7 +60,7 @@ pub(crate) async fn plan_new_job(
     let (graph, has_state) = (&new.planned.graph, new.restore.is_some());
     let mut reasons = Vec::from_iter(new.refusal.take());
     if reasons.is_empty() && !has_state {
-        reasons.extend(lost_totals(api, graph, key).await);
+        reasons.extend(lost_rows(api, graph, key).await);
     }
     reasons.extend(duplicate(api, sql, graph, key).await);
     reasons.extend(taken_slot(api, graph, request.resumes, has_state).await);
@@ -97,7 +99,12 @@ async fn with_state(api: &Api, sql: &str, request: &JobRequest) -> Result<NewJob
     if let Some(location) = named {
         let store = api.deps.snapshots.store().await?;
         let source = open(&store, &location).await?;
-        return Ok(NewJob::restored(restore(api, sql, request, &source, None).await?));
+        let mut new = NewJob::restored(restore(api, sql, request, &source, None).await?);
+        let origin = JobId::from_bytes(&source.manifest.job_id).unwrap_or_default();
+        if let Some(job) = api.deps.handle.state().jobs.get(&origin) {
+            new.refusal = new.refusal.or_else(|| unaccepted_loss(job, &new.planned.graph));
+        }
+        return Ok(new);
     }
     if !request.options.is_empty() {
         return Err(ApiError::bad_request(
@@ -172,15 +179,17 @@ pub(super) async fn open(store: &SnapshotStore, location: &str) -> Result<Savepo
 pub(super) fn last_location(api: &Api, job: &Job) -> Option<String> {
     Some(match job.last_state()? {
         LastState::Location(location) => location.to_owned(),
-        LastState::Checkpoint(checkpoint) => {
-            let storage = api.storage_url();
-            format!(
-                "{}/{}",
-                storage.trim().trim_end_matches('/'),
-                checkpoint.manifest_path
-            )
-        }
+        LastState::Checkpoint(checkpoint) => checkpoint_location(api, checkpoint),
     })
+}
+
+pub(super) fn checkpoint_location(api: &Api, checkpoint: &Checkpoint) -> String {
+    let storage = api.storage_url();
+    format!(
+        "{}/{}",
+        storage.trim().trim_end_matches('/'),
+        checkpoint.manifest_path
+    )
 }
 
 /// Whether a drain changes what the plan emits later.

@@ -2,28 +2,25 @@
 
 use super::restore::allows_loss;
 use super::updates::{is_same_job, is_same_script};
-use crate::replication_slots::is_same_slot;
-use crate::{Api, results};
+use crate::Api;
+use crate::replication_slots::{is_same_slot, is_slot_gone};
 use holdfast_common::JobId;
 use holdfast_common::config::options::JOB_NAME;
-use holdfast_dataflow::compatibility::{keeps_rows, may_share_data};
-use holdfast_dataflow::graph::{JobGraph, OperatorNode, TableSpec, Vertex};
+use holdfast_dataflow::compatibility::{keeps_rows, may_share_data, may_share_server};
+use holdfast_dataflow::graph::{JobGraph, TableSpec, Vertex};
 use holdfast_dataflow::operator::OperatorSpec;
-use holdfast_dataflow::takeover::RequiredHistory;
 use holdfast_machine::state::{Job, JobStatus};
 use std::cmp::Reverse;
 use std::sync::Arc;
 
-/// The latest jobs that are compared with a new one, beside those of its name. Each may have to be planned.
-const COMPARED_JOBS_MAX: usize = 100;
-const ACCEPT: &str = "or accept it with --allow-non-restored-state";
+pub(super) const ACCEPT: &str = "or accept it with --allow-non-restored-state";
 
-fn is_active(job: &Job) -> bool {
+pub(super) fn is_active(job: &Job) -> bool {
     !job.status.is_terminal() && job.status != JobStatus::Cancelling
 }
 
 /// The jobs that satisfy `is_wanted`, the latest first.
-fn jobs(api: &Api, is_wanted: impl Fn(&Job) -> bool) -> Vec<Arc<Job>> {
+pub(super) fn jobs(api: &Api, is_wanted: impl Fn(&Job) -> bool) -> Vec<Arc<Job>> {
     let state = api.deps.handle.state();
     let mut jobs: Vec<Arc<Job>> = state
         .jobs
@@ -35,31 +32,37 @@ fn jobs(api: &Api, is_wanted: impl Fn(&Job) -> bool) -> Vec<Arc<Job>> {
     jobs
 }
 
-/// The name of a table that keeps its rows, that the `other` plan writes, and that one of these vertices writes.
-fn shared_table(other: &JobGraph, vertices: &[&Vertex]) -> Option<String> {
-    let nodes = vertices.iter().flat_map(|vertex| &vertex.chain);
-    let sinks = nodes.filter(|node| matches!(node.spec, OperatorSpec::Sink(_)));
-    let mut tables = sinks.filter_map(OperatorNode::table);
-    let is_shared = |table: &TableSpec| other.sinks().any(|(_, theirs)| may_share_data(table, theirs));
-    let table = tables.find(|table| keeps_rows(table) && is_shared(table))?;
-    Some(table.name.clone())
+/// The name of a table that keeps its rows, that the `other` plan writes, and that one of these vertices of `planned` writes.
+pub(super) fn shared_table(other: &JobGraph, planned: &JobGraph, vertices: &[&Vertex]) -> Option<String> {
+    let is_shared = |uid: &str, table: &TableSpec| {
+        // Redis has no tables, so the query decides which keys a sink writes.
+        let query = query_of(planned, uid).filter(|_| table.descriptor.location_options.is_empty());
+        other.sinks().any(|(their_uid, theirs)| {
+            let has_same_keys = query.is_some() && query == query_of(other, &their_uid);
+            let has_same_server = table.connector == theirs.connector && may_share_server(table, theirs);
+            may_share_data(table, theirs) || (has_same_keys && has_same_server)
+        })
+    };
+    let mut nodes = vertices.iter().flat_map(|vertex| &vertex.chain);
+    nodes.find_map(|node| match &node.spec {
+        OperatorSpec::Sink(table) if keeps_rows(table) && is_shared(&node.uid, table) => {
+            Some(table.name.clone())
+        }
+        _ => None,
+    })
 }
 
-/// A vertex, and those that get its rows.
-fn downstream<'a>(graph: &'a JobGraph, first: &'a Vertex) -> Vec<&'a Vertex> {
-    let mut reached = vec![first];
-    // Vertices are in topological order.
-    for vertex in &graph.vertices {
-        let mut inputs = graph.inputs(vertex.id);
-        if inputs.any(|edge| reached.iter().any(|known| known.id == edge.from)) {
-            reached.push(vertex);
-        }
-    }
-    reached
+/// The uid of the operator before a sink, which stands for the sink's whole query.
+fn query_of<'a>(graph: &'a JobGraph, sink: &str) -> Option<&'a str> {
+    let mut vertices = graph.vertices.iter();
+    let vertex = vertices.find(|vertex| vertex.chain.iter().any(|node| node.uid == sink))?;
+    let chained = vertex.chain.iter().take_while(|node| node.uid != sink).last();
+    let node = chained.or_else(|| graph.vertex(graph.inputs(vertex.id).next()?.from)?.chain.last())?;
+    Some(node.uid.as_str())
 }
 
 /// Tells the earlier jobs of the submission with this idempotency key. Its later jobs have the first one's key with a number.
-fn siblings<'a>(api: &Api, key: Option<&'a str>) -> impl Fn(&Job) -> bool + use<'a> {
+pub(super) fn siblings<'a>(api: &Api, key: Option<&'a str>) -> impl Fn(&Job) -> bool + use<'a> {
     let first_key = key.and_then(|key| Some(key.rsplit_once('#')?.0));
     let first_key = first_key.filter(|key| api.deps.handle.state().submissions.contains_key(*key));
     move |job: &Job| {
@@ -83,7 +86,7 @@ pub(super) async fn duplicate(api: &Api, sql: &str, planned: &JobGraph, key: Opt
     for job in jobs(api, |job| is_active(job) && !is_sibling(job) && is_alike(job)) {
         if (is_named || is_same_job(api, &job, sql, planned).await)
             && let Some(other) = api.graph(&job).await
-            && let Some(table) = shared_table(&other, &Vec::from_iter(&planned.vertices))
+            && let Some(table) = shared_table(&other, planned, &Vec::from_iter(&planned.vertices))
         {
             return Some(format!(
                 "job {} ('{}') is already running, and table '{table}' would get the rows of both; change that job with \
@@ -95,90 +98,22 @@ pub(super) async fn duplicate(api: &Api, sql: &str, planned: &JobGraph, key: Opt
     None
 }
 
-/// Whether an operator computes results from earlier rows. The others with state only keep a copy right.
-fn needs_earlier_rows(node: &OperatorNode) -> bool {
-    let serves_a_copy = matches!(
-        node.spec,
-        OperatorSpec::Normalize(_) | OperatorSpec::Materialize(_) | OperatorSpec::Recall(_)
-    );
-    node.spec.is_stateful()
-        && !serves_a_copy
-        && RequiredHistory::of(&node.spec, 0) != RequiredHistory::Nothing
-}
-
-fn source_of(node: &OperatorNode) -> Option<&TableSpec> {
-    node.table()
-        .filter(|_| matches!(node.spec, OperatorSpec::Source(_)))
-}
-
-/// Whether a source that starts in the middle of its input may skip rows that an earlier job with the plan `other` has written.
-fn may_continue(table: &TableSpec, job: &Job, other: &JobGraph) -> bool {
-    let is = |key: &str, value: &str| (table.options.get(key)).map(|own| own.eq_ignore_ascii_case(value));
-    let group = |table: &TableSpec| table.options.get("properties.group.id").cloned();
-    let mut sources = other.sources().map(|(_, source)| &source.table);
-    // Running jobs may each fill a table from an input of their own.
-    if is_active(job)
-        && !other
-            .sources()
-            .any(|(_, source)| may_share_data(table, &source.table))
-    {
+/// Whether running jobs have the generated name of a plan that resumes the job `resumed`, and all of them are unrelated to it.
+pub(crate) async fn has_name_by_chance(api: &Api, planned: &JobGraph, resumed: Option<JobId>) -> bool {
+    if resumed.is_none() || planned.settings.contains_key(JOB_NAME.info.key) {
         return false;
     }
-    let has_checkpoint = job.checkpoint_stats.completed > 0 || !job.ancestors.is_empty();
-    let has_run =
-        job.exceptions.is_empty() && job.attempt.as_ref().is_some_and(|own| own.running_ms.is_some());
-    let may_skip_to_end = is("scan.startup.mode", "group-offsets") == Some(false)
-        || is("properties.auto.offset.reset", "latest") == Some(true);
-    match may_skip_to_end {
-        true => has_checkpoint || has_run,
-        // A group has offsets only after a checkpoint. One that the job has not used is how users read a topic again.
-        false => has_checkpoint && sources.any(|other| group(other) == group(table)),
-    }
-}
-
-/// The refusal of a job without state whose results would continue an earlier job's table, but lack the earlier rows.
-pub(super) async fn lost_totals(api: &Api, planned: &JobGraph, key: Option<&str>) -> Option<String> {
-    // A source that starts in the middle, an operator that needs its earlier rows, and the vertices that get the results.
-    let mut gaps: Vec<(&TableSpec, &OperatorNode, Vec<&Vertex>)> = Vec::new();
-    for vertex in &planned.vertices {
-        let source = vertex.chain.first().and_then(source_of);
-        if let Some(table) = source.filter(|table| table.starts_mid_input()) {
-            for vertex in downstream(planned, vertex) {
-                let stateful = vertex.chain.iter().find(|node| needs_earlier_rows(node));
-                gaps.extend(stateful.map(|node| (table, node, downstream(planned, vertex))));
-            }
+    let namesakes = jobs(api, |job| !job.status.is_terminal() && job.name == planned.name);
+    for job in &namesakes {
+        let Some(other) = api.graph(job).await else {
+            return false;
+        };
+        let is_successor = job.ancestors.iter().any(|ancestor| Some(ancestor.job) == resumed);
+        if is_successor || shared_table(&other, planned, &Vec::from_iter(&planned.vertices)).is_some() {
+            return false;
         }
     }
-    // A takeover rebuilds the state.
-    if gaps.is_empty() || allows_loss(planned) || planned.is_muted() || results::collecting(planned).is_some()
-    {
-        return None;
-    }
-    let is_sibling = siblings(api, key);
-    let has_started = |job: &Job| job.attempts > 0 || !job.ancestors.is_empty();
-    let earlier = jobs(api, |job| has_started(job) && !is_sibling(job));
-    for (rank, job) in earlier.iter().enumerate() {
-        let is_finished_batch = job.status == JobStatus::Finished && job.last_state().is_none();
-        if is_finished_batch || (rank >= COMPARED_JOBS_MAX && job.name != planned.name) {
-            continue;
-        }
-        if let Some(other) = api.graph(job).await
-            && !other.is_muted()
-            && let Some((source, operator, table)) = gaps
-                .iter()
-                .filter(|(source, ..)| may_continue(source, job, &other))
-                .find_map(|(source, operator, fed)| Some((source, operator, shared_table(&other, fed)?)))
-        {
-            let id = job.id;
-            return Some(format!(
-                "job {id} has written table '{table}', and '{}' would continue it with empty state, without the earlier rows of \
-                 '{}'; continue that job with `holdfast update {id} FILE`, or start from a savepoint, or read the input from its \
-                 beginning, {ACCEPT}",
-                operator.name, source.name
-            ));
-        }
-    }
-    None
+    !namesakes.is_empty()
 }
 
 /// The refusal of a plan that names the replication slot of another job. `own` is the job that gets the plan, or that the plan
@@ -208,9 +143,9 @@ pub(super) async fn taken_slot(
         let is_replaced = !is_active(&job)
             && job.name == planned.name
             && (planned.settings.contains_key(JOB_NAME.info.key)
-                || shared_table(&other, &Vec::from_iter(&planned.vertices)).is_some()
+                || shared_table(&other, planned, &Vec::from_iter(&planned.vertices)).is_some()
                 || !other.sinks().any(|(_, table)| keeps_rows(table)));
-        if !is_replaced && let Some(table) = table_with_slot_of(api, planned, &other).await {
+        if !is_replaced && let Some(table) = table_with_slot_of(api, planned, &other, is_active(&job)).await {
             return Some(format!(
                 "table '{table}' names the replication slot of job {} ('{}'), which would miss the changes that this job \
                  reads; set another 'slot.name', {ACCEPT}",
@@ -232,7 +167,7 @@ pub(crate) async fn slot_of_sibling(
         return None;
     }
     for sibling in siblings {
-        if let Some(table) = table_with_slot_of(api, planned, sibling).await {
+        if let Some(table) = table_with_slot_of(api, planned, sibling, true).await {
             return Some(format!(
                 "table '{table}' names the replication slot of the script's earlier job '{}', and each job would miss the \
                  changes that the other reads; put both statements into one STATEMENT SET, or set another 'slot.name', {ACCEPT}",
@@ -243,11 +178,12 @@ pub(crate) async fn slot_of_sibling(
     None
 }
 
-/// The name of a table of `planned` whose replication slot the `other` plan names too.
-async fn table_with_slot_of(api: &Api, planned: &JobGraph, other: &JobGraph) -> Option<String> {
+/// The name of a table of `planned` whose replication slot the `other` plan names too. Unless that plan `runs`, a slot
+/// that was dropped is free.
+async fn table_with_slot_of(api: &Api, planned: &JobGraph, other: &JobGraph, runs: bool) -> Option<String> {
     for table in planned.tables_with_leftovers().collect::<Vec<_>>() {
         for theirs in other.tables_with_leftovers().collect::<Vec<_>>() {
-            if is_same_slot(api, table, theirs).await {
+            if is_same_slot(api, table, theirs).await && (runs || !is_slot_gone(api, theirs).await) {
                 return Some(table.name.clone());
             }
         }

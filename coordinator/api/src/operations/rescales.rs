@@ -67,6 +67,12 @@ pub(super) async fn rescale(
 ) -> Result<Response, ApiError> {
     let body: RescaleBody = parse(&body)?;
     let (job, id) = (job_of(&api, &job)?, request_id(&api, body.trigger_id)?);
+    if let Some(loss) = job.blocked.loss().filter(|_| job.operation(&id).is_none()) {
+        return Err(conflict(format!(
+            "job {0} is blocked by the loss {1}, which `holdfast job {0}` describes; rescale it after `holdfast accept {0} {1}`",
+            job.id, loss.id
+        )));
+    }
     if job.operation(&id).is_none() && body.parallelism <= job.max_parallelism {
         require_slots(&api, &job, body.parallelism)?;
     }
