@@ -1,6 +1,8 @@
 //! Advice for a CSV record that cannot be decoded: the option or declaration that reads it. Pure.
 
-use crate::builder::column::ColumnBuilder;
+use super::{convert, identifier, printable};
+use crate::builder::column::{ColumnBuilder, sql_name};
+use crate::csv::ambiguity::{is_psql_footer, is_psql_rule};
 use crate::csv::header::CsvLayout;
 use crate::csv::options::{COMMON_DELIMITERS, CsvOptions, FirstLine};
 use crate::csv::records::fields;
@@ -26,7 +28,8 @@ pub(crate) fn of_value(
     }
     // A spreadsheet's errors are such as '#DIV/0!' and '#NAME?'.
     let is_error = shown.starts_with('#') && shown.ends_with(['!', '?']);
-    let is_null = is_error || NULLS.iter().any(|null| shown.eq_ignore_ascii_case(null));
+    let is_zero_date = shown.starts_with("0000-00-00");
+    let is_null = is_error || is_zero_date || NULLS.iter().any(|null| shown.eq_ignore_ascii_case(null));
     if is_null && options.null_literal.is_none() {
         let literal = super::literal(&String::from_utf8_lossy(text));
         return reason.with_advice(format_args!("'csv.null-literal' = {literal} reads it as NULL"));
@@ -42,7 +45,8 @@ pub(crate) fn of_value(
 pub(crate) fn ambiguous_null(column: &ColumnBuilder) -> DecodeError {
     let reason = DecodeError::InvalidValue(format!(
         "column '{}': '\\N' may be a database's NULL; if it is, set 'csv.null-literal' = '\\N', and also \
-         'csv.escape-character' = '\\' for MySQL's INTO OUTFILE or PostgreSQL's text format",
+         'csv.escape-character' = '\\' for MySQL's INTO OUTFILE or PostgreSQL's text format, with \
+         'csv.disable-quote-character' = 'true' unless the export encloses fields in quotes",
         column.name
     ));
     match column.is_text() {
@@ -72,14 +76,132 @@ pub(crate) fn ambiguous_backslash() -> DecodeError {
     )
 }
 
-/// The error for a field in quotes that it does not need, in such a file.
+/// The error for a field in quotes that it does not need, below a header that shows tabs or `|`.
 #[cold]
-pub(crate) fn ambiguous_quotes() -> DecodeError {
+pub(crate) fn ambiguous_quotes(delimiter: u8) -> DecodeError {
+    DecodeError::Malformed(format!(
+        "a field's quotes may be part of its text; if they are, as in the text formats of PostgreSQL and MySQL, set \
+         'csv.disable-quote-character' = 'true'; if they enclose it, set 'csv.field-delimiter' = '{}'",
+        delimiter.escape_ascii()
+    ))
+}
+
+/// The error for a record that ends in a carriage return, below a header that shows tabs and does not.
+#[cold]
+pub(crate) fn ambiguous_return() -> DecodeError {
     DecodeError::Malformed(
-        "a field's quotes may be part of its text; if they are, as in PostgreSQL's text format, set \
-         'csv.disable-quote-character' = 'true'; if they enclose it, set 'csv.field-delimiter' = '\\t'"
+        "the record ends in a carriage return, and the header does not; if it is part of the last value, as mysql --batch \
+         writes it, set 'csv.escape-character' = '\\' and 'csv.disable-quote-character' = 'true'; if it is part of the line \
+         break, set 'csv.field-delimiter' = '\\t'"
             .to_owned(),
     )
+}
+
+/// The error for the word `NULL` below a header that shows tabs.
+#[cold]
+pub(crate) fn ambiguous_null_word(column: &ColumnBuilder, text: &[u8]) -> DecodeError {
+    DecodeError::InvalidValue(format!(
+        "column '{}': '{}' may be a database's NULL; if it is, as mysql --batch writes it, set 'csv.null-literal' = 'NULL'; \
+         if it is text, set 'csv.field-delimiter' = '\\t'",
+        column.name,
+        printable(text)
+    ))
+}
+
+/// The error for a binary value below a header that shows tabs.
+#[cold]
+pub(crate) fn ambiguous_bytes(column: &ColumnBuilder, text: &[u8]) -> DecodeError {
+    DecodeError::InvalidValue(format!(
+        "column '{}': '{}' may be raw or hexadecimal bytes, as mysql --batch writes them; if it is, export the column with \
+         TO_BASE64; if it is base64, set 'csv.field-delimiter' = '\\t'",
+        column.name,
+        printable(text)
+    ))
+}
+
+/// The error for a number such as `1.234` in a file that shows the delimiter `;`.
+#[cold]
+pub(crate) fn ambiguous_point(column: &ColumnBuilder, text: &[u8]) -> DecodeError {
+    let (name, sql_type) = (identifier(&column.name), sql_name(column.data_type()));
+    let expression = format!("CAST(REPLACE(REPLACE({name}, '.', ''), ',', '.') AS {sql_type})");
+    DecodeError::InvalidValue(format!(
+        "column '{}': '{}' is ambiguous in a file with semicolons; if the '.' is the decimal separator, set \
+         'csv.field-delimiter' = ';'; if it separates thousands, {}",
+        column.name,
+        printable(text),
+        convert("STRING", &expression)
+    ))
+}
+
+/// The error for a decimal such as `1.23457E+11` below a header that no option announces.
+#[cold]
+pub(crate) fn ambiguous_exponent(column: &ColumnBuilder, text: &[u8]) -> DecodeError {
+    DecodeError::InvalidValue(format!(
+        "column '{}': '{}' may have lost digits in a spreadsheet; if it has, export the file with plain numbers; if it is \
+         exact, set 'csv.skip-header' = 'true'",
+        column.name,
+        printable(text)
+    ))
+}
+
+/// The error for a line without values below a header that no option announces.
+#[cold]
+pub(crate) fn ambiguous_empty_row() -> DecodeError {
+    DecodeError::Malformed(
+        "the record has no values; if it is a row of NULLs, as PostgreSQL writes it, set 'csv.null-literal' = ''; if it is an \
+         empty row to skip, set 'csv.skip-header' = 'true'"
+            .to_owned(),
+    )
+}
+
+/// The error for a record that is a row both with commas and with the delimiter `rival`.
+#[cold]
+pub(crate) fn ambiguous_commas(record: &[u8], rival: &str) -> DecodeError {
+    DecodeError::Malformed(format!(
+        "'{}' is a row with either of two delimiters; if its commas are part of the values, set 'csv.field-delimiter' = \
+         '{rival}'; if they separate the values, set 'csv.field-delimiter' = ','",
+        printable(record)
+    ))
+}
+
+/// The error for a line among the rows that names all columns, and does not repeat the file's header.
+#[cold]
+pub(crate) fn later_header(options: &CsvOptions, layout: &CsvLayout, record: &[u8]) -> DecodeError {
+    let remedy = match layout.names.is_empty() && options.first_line == FirstLine::Detected {
+        true => {
+            "if it is a header below titles, set 'csv.skip-header' = 'true'; if it is a row, set 'csv.skip-header' = 'false'"
+        }
+        false => {
+            "if it is a header, start a new file with it; if it is a row, put only its first field in quotes"
+        }
+    };
+    DecodeError::Malformed(format!(
+        "'{}' names the table's columns, and may be a header or a row; {remedy}",
+        printable(record)
+    ))
+}
+
+fn psql_line(record: &[u8]) -> DecodeError {
+    DecodeError::Malformed(format!(
+        "'{}' looks like the footer or the rule of psql's output: export the rows with psql --csv",
+        printable(record)
+    ))
+}
+
+/// The error for psql's footer or rule in a file with a single field of text.
+#[cold]
+pub(crate) fn ambiguous_psql_line(record: &[u8]) -> DecodeError {
+    psql_line(record).with_advice("if it is a value, set 'csv.field-delimiter' = ','")
+}
+
+/// The error for a field of a `ROW` column that is a row in PostgreSQL's notation, or Flink's row with brackets in its text.
+#[cold]
+pub(crate) fn ambiguous_row(column: &str, text: &[u8]) -> DecodeError {
+    DecodeError::InvalidValue(format!(
+        "column '{column}': '{}' may be a row of PostgreSQL; if it is, declare the column STRING; if its brackets are text, \
+         set 'csv.array-element-delimiter' = ';'",
+        printable(text)
+    ))
 }
 
 /// The error for a field of an `ARRAY<STRING>` column that is an array in a database's notation, or Flink's array of one string.
@@ -130,8 +252,8 @@ pub(crate) fn of_record(
     line: u64,
     reason: DecodeError,
 ) -> DecodeError {
-    if !record.is_empty() && record == layout.ambiguous_line {
-        return reason;
+    if is_psql_footer(record) || (is_psql_rule(record) && record.contains(&b'+')) {
+        return psql_line(record);
     }
     let width = layout.fields.len();
     let found = count(options, record);

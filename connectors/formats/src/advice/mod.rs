@@ -21,6 +21,10 @@ pub(crate) fn of_value(column: &str, data_type: &DataType, text: &[u8]) -> Optio
     let column = identifier(column);
     Some(match data_type {
         DataType::Utf8 | DataType::Struct(_) | DataType::List(_) | DataType::Map(..) => return None,
+        _ if text.contains(is_unprintable) => {
+            "it is binary, like MySQL's BIT and BLOB: export a BIT plus 0, and a BLOB with TO_BASE64"
+                .to_owned()
+        }
         DataType::Boolean => {
             let compared =
                 |operator: &str| convert("STRING", &format!("{column} {operator} {}", literal(text)));
@@ -35,6 +39,22 @@ pub(crate) fn of_value(column: &str, data_type: &DataType, text: &[u8]) -> Optio
         numeric if numeric.is_numeric() => number::of_number(&column, data_type, text),
         _ => declare("STRING"),
     })
+}
+
+/// The start of a text for a message, with its control characters spelled out.
+pub(crate) fn printable(text: &[u8]) -> String {
+    let mut shown = String::new();
+    for character in String::from_utf8_lossy(text).chars().take(80) {
+        match is_unprintable(character) {
+            true => shown.extend(character.escape_default()),
+            false => shown.push(character),
+        }
+    }
+    shown
+}
+
+fn is_unprintable(character: char) -> bool {
+    character.is_control() && !character.is_ascii_whitespace()
 }
 
 fn declare(sql_type: &str) -> String {

@@ -30,6 +30,9 @@ pub(crate) fn base64_number(text: &[u8]) -> Option<Vec<u8>> {
 
 pub(super) fn of_number(column: &str, data_type: &DataType, text: &str) -> String {
     let unsigned = text.strip_prefix(['-', '+']).unwrap_or(text);
+    if matches!(unsigned, "NaN" | "Infinity") {
+        return format!("only floating-point types have this value: {}", declare("DOUBLE"));
+    }
     let (whole, fraction) = unsigned.split_once('.').unwrap_or((unsigned, ""));
     let is_digits = |part: &str| part.bytes().all(|byte| byte.is_ascii_digit());
     let has_digits = text.contains(|c: char| c.is_ascii_digit());

@@ -12,6 +12,9 @@ pub(super) fn of_date(column: &str, data_type: &DataType, text: &str) -> String 
     if let Ok(count) = text.parse() {
         return of_count(column, text, count);
     }
+    if is_outside_calendar(text) {
+        return format!("it is no day of the years 1 to 9999: {}", declare("STRING"));
+    }
     let local = parse_timestamp(text.as_bytes(), Leniency::Csv, false);
     if let Some((_, nanos)) = parse_timestamp(text.as_bytes(), Leniency::Csv, true) {
         let precision = [3, 6]
@@ -48,6 +51,15 @@ pub(super) fn of_date(column: &str, data_type: &DataType, text: &str) -> String 
             declare("STRING")
         ),
     }
+}
+
+/// Whether a text is PostgreSQL's `infinity` or one of its far years, or MySQL's date with a zero month or day.
+fn is_outside_calendar(text: &str) -> bool {
+    let has_long_year = text.split_once('-').is_some_and(|(year, _)| {
+        (5..=7).contains(&year.len()) && year.bytes().all(|byte| byte.is_ascii_digit())
+    });
+    let has_zero = text.get(4..7) == Some("-00") || text.get(7..10) == Some("-00");
+    has_long_year || has_zero || text.ends_with("infinity") || text.ends_with(" BC")
 }
 
 fn of_count(column: &str, text: &str, count: i64) -> String {

@@ -5,6 +5,7 @@
 
 use super::lenient;
 use super::nested::Nested;
+use crate::advice::printable;
 use crate::cdc::connect::ColumnEncoding;
 use crate::error::DecodeError;
 use arrow::array::{
@@ -258,7 +259,7 @@ impl ColumnBuilder {
 
     /// The error for a text that is not a valid value of this column.
     pub(crate) fn invalid_value(&self, text: &[u8]) -> DecodeError {
-        let shown: String = String::from_utf8_lossy(text).chars().take(80).collect();
+        let shown = printable(text);
         if self.is_text() {
             return DecodeError::InvalidValue(format!(
                 "column '{}': '{shown}' is not valid UTF-8",

@@ -33,6 +33,16 @@ fn quoted_length(text: &[u8]) -> Option<usize> {
     }
 }
 
+/// The text between the quotes of an element, without the backslashes that escape its characters.
+pub(super) fn unescaped(text: &[u8]) -> Vec<u8> {
+    let mut is_escape = false;
+    let kept = text.iter().copied().filter(|byte| {
+        is_escape = *byte == b'\\' && !is_escape;
+        !is_escape
+    });
+    kept.collect()
+}
+
 /// Whether a text is an array of strings as PostgreSQL or JSON writes it. It could also be a single string.
 pub(super) fn is_foreign_array(text: &[u8]) -> bool {
     match text {

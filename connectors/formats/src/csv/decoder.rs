@@ -3,13 +3,16 @@
 //! A run of regular records is scanned in bulk and decoded column by column. An irregular record (escapes, too few fields, an
 //! invalid value) is decoded on its own, field by field. Only that path reports errors.
 
+use super::ambiguity::{FinalReturn, ambiguous_value, has_escape_sequence, needs_quotes, rival_delimiter};
 use super::fill::{FieldRun, fill, put, put_nested};
 use super::header::{self, CsvLayout};
+use super::later_headers::LaterHeader;
 use super::options::CsvOptions;
 use super::records::{OpenQuotes, RecordScan, is_comment, read_field, scan, skip_spaces};
 use super::scanner::{FieldOffsets, SpecialBytes};
 use crate::advice::csv::{self as csv_advice, field_count_mismatch};
 use crate::builder::batch::{RowBatchBuilder, buffers_in_columns};
+use crate::builder::column::ColumnBuilder;
 use crate::builder::digits::DateCache;
 use crate::error::DecodeError;
 use crate::message::DecodeMessage;
@@ -30,6 +33,18 @@ struct FailedRecord {
     extent: Consumed,
     /// Its bytes without the line break.
     length: usize,
+    /// Whether the records after it can be read.
+    is_skippable: bool,
+}
+
+/// Why a record is no row.
+enum RecordFault {
+    /// Its fields do not fit the columns. The error has no advice on the whole record yet.
+    Invalid(DecodeError),
+    /// It has two readings, which the error names.
+    Ambiguous(DecodeError),
+    /// It may be a header by which all following rows have their columns in another order.
+    Reordering(DecodeError),
 }
 
 pub struct CsvDecoder {
@@ -50,12 +65,18 @@ pub struct CsvDecoder {
     next_singly: usize,
     /// The input has neither titles nor a spreadsheet's empty rows.
     reads_messages: bool,
+    /// The query reads no number, date or time, so a line of names would pass as a row.
+    accepts_names: bool,
 }
 
 impl CsvDecoder {
     pub(crate) fn new(schema: &SchemaRef, unread: &[usize], options: CsvOptions) -> Self {
         let columns = RowBatchBuilder::new(schema, unread, options.ignore_errors);
+        let rejects_names = |column: &ColumnBuilder| {
+            !column.unread && (column.data_type().is_numeric() || column.data_type().is_temporal())
+        };
         Self {
+            accepts_names: !columns.columns.iter().any(rejects_names),
             layout: Arc::new(CsvLayout::by_position(columns.columns.len())),
             line_ends: LineEnds::default(),
             days: columns.columns.iter().map(|_| DateCache::default()).collect(),
@@ -79,19 +100,17 @@ impl CsvDecoder {
     /// Reads the records that look alike; `None` if the first one does not.
     fn run(&mut self, input: &[u8], first_line: u64, max_rows: usize) -> Option<Consumed> {
         let width = self.layout.fields.len();
+        let ambiguities = self.options.ambiguities;
         let marks = SpecialBytes {
             delimiter: self.options.delimiter,
             quote: self.options.quote,
-            escape: self
-                .options
-                .escape
-                .or(self.layout.has_ambiguous_backslashes.then_some(b'\\')),
+            escape: self.options.escape.or(ambiguities.backslashes.then_some(b'\\')),
         };
-        let first_quote = self.layout.has_ambiguous_quotes.then(|| memchr(b'"', input));
-        let input = &input[..first_quote.flatten().unwrap_or(input.len())];
+        let input = &input[..ambiguities.run_length_max(input)];
         let mut records = self.run_offsets.cut(input, marks, width, max_rows);
         let whole = records;
         records = self.regular_prefix(input, records);
+        records = self.before_later_header(input, records);
         for (index, column) in self.layout.fields.iter().enumerate() {
             let Some(column) = column.filter(|column| !self.columns.columns[*column].unread) else {
                 continue;
@@ -146,7 +165,7 @@ impl CsvDecoder {
         })
     }
 
-    /// The number of records before the first that may not be a row: an empty line, a comment or a repeated header.
+    /// The number of records before the first that may not be a row: an empty line, a comment, a header or a footer.
     fn regular_prefix(&self, input: &[u8], records: usize) -> usize {
         // A file that has both has the same text in them.
         let names = match &self.layout.names[..] {
@@ -171,6 +190,7 @@ impl CsvDecoder {
             let begin = record.first().copied();
             without_return(record).len() < width
                 || (width == 1 && begin == Some(b' '))
+                || self.options.ambiguities.may_be_psql_line(without_return(record))
                 || (self.options.comments && matches!(begin, Some(b' ' | b'#')))
                 || (begin == first && without_return(record) == names)
         };
@@ -178,14 +198,35 @@ impl CsvDecoder {
         positions.take_while(|position| !is_irregular(position)).count()
     }
 
+    /// The number of records before the first that is a header. Where a name is no valid value, a header ends the run anyway.
+    fn before_later_header(&self, input: &[u8], records: usize) -> usize {
+        let Some(headers) = self.layout.later_headers.as_ref().filter(|_| self.accepts_names) else {
+            return records;
+        };
+        let width = self.layout.fields.len();
+        let item = |offsets: &[u32], at: usize| &input[offsets[at] as usize..offsets[at + 1] as usize - 1];
+        let is_header = |record: &usize| {
+            headers.may_begin_with(item(&self.run_offsets.begins, *record * width)) && {
+                let line = without_return(item(&self.run_offsets.records, *record));
+                headers.find(&self.options, line).is_some()
+            }
+        };
+        (0..records).find(is_header).unwrap_or(records)
+    }
+
     /// Reads one record; `None` if it is not whole.
     fn single(&mut self, input: &[u8], at_end: bool) -> Result<Option<Consumed>, FailedRecord> {
         let (extent, result) = match scan(&self.options, input, at_end, &mut self.open) {
             RecordScan::Incomplete => return Ok(None),
-            RecordScan::Unclosed(extent) => (extent, Err(UNCLOSED_QUOTE)),
-            RecordScan::Record(extent) => {
+            RecordScan::Unclosed(extent) => (extent, Err(RecordFault::Invalid(UNCLOSED_QUOTE))),
+            RecordScan::Record(mut extent) => {
+                let has_return =
+                    self.line_ends == LineEnds::LineFeed && input.get(extent.content) == Some(&b'\r');
+                if has_return && self.options.ambiguities.final_return == FinalReturn::Value {
+                    extent.content += 1;
+                }
                 let record = self.line_ends.swapped(&input[..extent.content]);
-                let result = self.record(&record, extent.plain);
+                let result = self.record(&record, extent.plain, has_return);
                 (extent, result)
             }
         };
@@ -194,19 +235,23 @@ impl CsvDecoder {
             bytes: extent.total,
             lines: extent.lines,
         };
-        if let Err(reason) = result {
+        if let Err(fault) = result {
             let record = &input[..extent.content];
-            let reason = match self.reads_messages {
-                true => reason,
-                false => {
+            let is_skippable = !matches!(fault, RecordFault::Reordering(_));
+            let reason = match fault {
+                RecordFault::Invalid(reason) if !self.reads_messages => {
                     csv_advice::of_record(&self.options, &self.layout, record, self.columns.line, reason)
                 }
+                RecordFault::Invalid(reason)
+                | RecordFault::Ambiguous(reason)
+                | RecordFault::Reordering(reason) => reason,
             };
             if !self.options.ignore_errors {
                 return Err(FailedRecord {
                     error: reason,
                     extent: taken,
                     length: extent.content,
+                    is_skippable,
                 });
             }
             self.columns.drop_row(reason);
@@ -214,21 +259,95 @@ impl CsvDecoder {
         Ok(Some(taken))
     }
 
-    fn record(&mut self, record: &[u8], plain: bool) -> Result<(), DecodeError> {
-        if is_comment(&self.options, record) || self.is_empty(record) {
+    /// Appends a record's row, or skips the record. `has_return`: a carriage return precedes its line feed.
+    fn record(&mut self, record: &[u8], plain: bool, has_return: bool) -> Result<(), RecordFault> {
+        if is_comment(&self.options, record) {
             return Ok(());
         }
-        if !record.is_empty() && record == self.layout.ambiguous_line {
-            return Err(csv_advice::ambiguous_line(record));
+        if let Some(reason) = self.ambiguity(record, has_return) {
+            return Err(RecordFault::Ambiguous(reason));
+        }
+        if self.is_empty(record) {
+            return Ok(());
         }
         if !record.is_empty() && record == self.layout.names {
+            return self.handle_header(record, LaterHeader::Repeated);
+        }
+        if self.accepts_names
+            && let Some(header) = self.later_header(record)
+        {
+            return self.handle_header(record, header);
+        }
+        let Err(reason) = self.row(record, plain) else {
+            return Ok(());
+        };
+        match self.later_header(record) {
+            Some(header) if !self.options.ignore_errors => {
+                self.columns.roll_back();
+                self.handle_header(record, header)
+            }
+            _ => Err(RecordFault::Invalid(reason)),
+        }
+    }
+
+    /// The error for a record that has two readings as a whole.
+    fn ambiguity(&self, record: &[u8], has_return: bool) -> Option<DecodeError> {
+        let ambiguities = &self.options.ambiguities;
+        // Only spreadsheets end their lines in a carriage return alone.
+        if self.line_ends == LineEnds::LineFeed
+            && ambiguities.may_be_null_row(record, self.options.delimiter, self.layout.fields.len())
+        {
+            return Some(csv_advice::ambiguous_empty_row());
+        }
+        if record.is_empty() {
+            return None;
+        }
+        if record == self.layout.ambiguous_line {
+            return Some(csv_advice::ambiguous_line(record));
+        }
+        if ambiguities.may_be_psql_line(record) {
+            return Some(csv_advice::ambiguous_psql_line(record));
+        }
+        if ambiguities.backslashes && has_escape_sequence(record) && record != self.layout.names {
+            return Some(csv_advice::ambiguous_backslash());
+        }
+        if has_return && ambiguities.final_return == FinalReturn::Ambiguous {
+            return Some(csv_advice::ambiguous_return());
+        }
+        if !ambiguities.commas {
+            return None;
+        }
+        let types: Vec<_> = self
+            .columns
+            .columns
+            .iter()
+            .map(ColumnBuilder::data_type)
+            .collect();
+        let rival = rival_delimiter(&self.options, &types, record)?;
+        Some(csv_advice::ambiguous_commas(record, rival))
+    }
+
+    fn later_header(&self, record: &[u8]) -> Option<LaterHeader> {
+        self.layout.later_headers.as_ref()?.find(&self.options, record)
+    }
+
+    /// Skips a repetition of the file's header. Another header may also be a row.
+    #[cold]
+    fn handle_header(&mut self, record: &[u8], header: LaterHeader) -> Result<(), RecordFault> {
+        let LaterHeader::Other(positions) = header else {
             let shown = || String::from_utf8_lossy(record).into_owned();
             self.columns.skip_record("repeated header lines skipped", shown);
             return Ok(());
-        }
-        if self.layout.has_ambiguous_backslashes && has_escape_sequence(record) {
-            return Err(csv_advice::ambiguous_backslash());
-        }
+        };
+        let reason = csv_advice::later_header(&self.options, &self.layout, record);
+        let is_in_place = |(column, at): (usize, usize)| self.layout.fields.get(at) == Some(&Some(column));
+        Err(match positions.into_iter().enumerate().all(is_in_place) {
+            true => RecordFault::Ambiguous(reason),
+            false => RecordFault::Reordering(reason),
+        })
+    }
+
+    fn row(&mut self, record: &[u8], plain: bool) -> Result<(), DecodeError> {
         let width = self.layout.fields.len();
         let (mut at, mut index) = (0, 0);
         loop {
@@ -242,8 +361,12 @@ impl CsvDecoder {
                 let mut field = std::mem::take(&mut self.field);
                 let end = read_field(&self.options, record, at, &mut field);
                 let result = end.and_then(|end| {
-                    if quoted && self.layout.has_ambiguous_quotes && !needs_quotes(&field, width) {
-                        return Err(csv_advice::ambiguous_quotes());
+                    let delimiter = self.options.delimiter;
+                    if quoted
+                        && self.options.ambiguities.quotes
+                        && !needs_quotes(&record[at..end], delimiter, width)
+                    {
+                        return Err(csv_advice::ambiguous_quotes(delimiter));
                     }
                     match self.layout.fields.get(index) {
                         Some(Some(column)) if self.options.is_escaped_null(&record[at..end], quoted) => {
@@ -283,6 +406,12 @@ impl CsvDecoder {
         } else {
             text
         };
+        if let Some(&Some(column)) = self.layout.fields.get(index)
+            && !self.columns.columns[column].unread
+            && let Some(reason) = ambiguous_value(&self.options, &self.columns.columns[column], text, quoted)
+        {
+            return self.columns.handle_error(column, Err(reason));
+        }
         match self.layout.fields.get(index) {
             Some(Some(column)) if self.columns.columns[*column].unread => Ok(()),
             Some(Some(column)) if self.options.is_ambiguous_null(text) && !quoted && !self.reads_messages => {
@@ -368,7 +497,7 @@ impl TextDecoder for CsvDecoder {
             let rest = &input[done.bytes..];
             let decoded = match self.singly {
                 // A run would copy the line breaks in its values as the reader has exchanged them.
-                0 if self.line_ends == LineEnds::LineFeed => {
+                0 if self.line_ends == LineEnds::LineFeed && !self.options.ambiguities.commas => {
                     self.run(rest, first_line + done.lines, max_rows - self.columns.rows())
                 }
                 _ => None,
@@ -384,13 +513,14 @@ impl TextDecoder for CsvDecoder {
                             error,
                             extent,
                             length,
+                            is_skippable,
                         }) => {
                             self.columns.roll_back();
                             self.open.leave(rest.len() - extent.bytes);
                             return Err(ParseFailure {
                                 line: self.columns.line,
                                 reason: error.to_string(),
-                                record: Some(BadRecord {
+                                record: is_skippable.then_some(BadRecord {
                                     before: done,
                                     extent,
                                     length,
@@ -426,6 +556,7 @@ impl TextDecoder for CsvDecoder {
             self.options = self.table_options.with_delimiter(delimiter);
         }
         self.options.has_padding = self.layout.has_padding || self.options.trim;
+        self.options.ambiguities = self.layout.ambiguities;
     }
 
     /// The lines after the skipped one may be valid records.
@@ -461,18 +592,6 @@ impl DecodeMessage for CsvDecoder {
     }
 
     buffers_in_columns!();
-}
-
-/// Whether a record has one of the sequences that PostgreSQL's text format or `mysql --batch` writes.
-fn has_escape_sequence(record: &[u8]) -> bool {
-    memchr_iter(b'\\', record).any(|at| record.get(at + 1).is_some_and(|next| b"\\0bfnrtv".contains(next)))
-}
-
-/// Whether a writer of tab-separated rows with `width` fields has to quote this value. Text that spans as many tabs as a row has
-/// may be the end of one row and the beginning of the next.
-fn needs_quotes(value: &[u8], width: usize) -> bool {
-    let spans_rows = value.contains(&b'\n') && memchr_iter(b'\t', value).count() + 1 >= width;
-    !spans_rows && (value.is_empty() || value.iter().any(|byte| b"\t\r\n\"".contains(byte)))
 }
 
 fn without_return(record: &[u8]) -> &[u8] {

@@ -58,7 +58,9 @@ impl<'o> CsvEncoder<'o> {
         let is_special_line = |line: &[u8]| {
             line == header
                 || (may_have_footer && is_psql_footer(line))
-                || later_headers.as_ref().is_some_and(|headers| headers.find(self.options, line).is_some())
+                || later_headers
+                    .as_ref()
+                    .is_some_and(|headers| headers.find(self.options, line).is_some())
         };
         let is_special_first_line = |line: &[u8]| {
             line.get(..4).is_some_and(|key| key.eq_ignore_ascii_case(b"sep="))
@@ -144,9 +146,9 @@ impl<'o> CsvEncoder<'o> {
         text.iter().any(special)
             || o.null_literal.as_deref() == Some(text)
             || o.is_ambiguous_null(text)
-            || (first && (is_comment(o, text) || text.starts_with(BYTE_ORDER_MARK)))
+            || (first && is_comment(o, text))
             // A reader drops a byte order mark at the start of a file.
-            || (first && text.starts_with("\u{feff}".as_bytes()))
+            || (first && text.starts_with(BYTE_ORDER_MARK))
     }
 
     /// Quotes what was written since `start`.

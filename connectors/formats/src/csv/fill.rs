@@ -3,10 +3,11 @@
 //! The loops parse the common spellings. Every other field, including NULL, goes to the general parser. An invalid field ends
 //! the run: its record is then decoded on its own, which reports the error.
 
-use super::arrays::{is_foreign_array, postgres_elements};
+use super::ambiguity::{NULL_WORD, ambiguous_value, may_be_postgres_row, may_have_thousands};
+use super::arrays::{is_foreign_array, postgres_elements, unescaped};
 use super::options::{CsvOptions, DATABASE_NULL};
 use super::scanner::FieldOffsets;
-use crate::advice::csv::ambiguous_array;
+use crate::advice::csv::{ambiguous_array, ambiguous_row};
 use crate::builder::column::{ByteValues, ColumnBuilder, ColumnValues};
 use crate::builder::digits::{self, DateCache};
 use crate::builder::nested::{IgnoredErrors, split};
@@ -112,10 +113,23 @@ impl<'a> FieldRun<'a> {
 /// Appends the fields to a column up to the first invalid one, and returns their number.
 pub(crate) fn fill(
     column: &mut ColumnBuilder,
-    fields: FieldRun<'_>,
+    mut fields: FieldRun<'_>,
     options: &CsvOptions,
     days: &mut DateCache,
 ) -> usize {
+    let input = fields.input;
+    // The loops would take these ambiguous values for common spellings.
+    fields.records = match column.values {
+        ColumnValues::Text(_) if options.ambiguities.null_words => {
+            fields.while_read(0, |begin, end| input[begin..end] != *NULL_WORD)
+        }
+        ColumnValues::Decimal(..) | ColumnValues::F32(_) | ColumnValues::F64(_)
+            if options.ambiguities.thousands =>
+        {
+            fields.while_read(0, |begin, end| !may_have_thousands(&input[begin..end]))
+        }
+        _ => fields.records,
+    };
     let null = options.unescaped_null();
     // A number may stand for NULL.
     let only_slowly = !column.is_text() && null.is_some_and(|null| null.iter().any(u8::is_ascii_digit));
@@ -128,8 +142,12 @@ pub(crate) fn fill(
             return record;
         }
         let (text, quoted) = fields.value(record);
+        if (!quoted && options.is_ambiguous_null(&text))
+            || ambiguous_value(options, column, &text, quoted).is_some()
+        {
+            return record;
+        }
         let result = match column.values {
-            _ if !quoted && options.is_ambiguous_null(&text) => return record,
             ColumnValues::Nested(_) => {
                 put_nested(column, options, &text, quoted, &mut IgnoredErrors::new(false))
             }
@@ -183,7 +201,7 @@ pub(crate) fn put_nested(
             for element in elements {
                 let result = match element {
                     b"NULL" => inner.null(),
-                    [b'"', quoted @ .., b'"'] => inner.text(quoted, Leniency::Csv),
+                    [b'"', quoted @ .., b'"'] => inner.text(&unescaped(quoted), Leniency::Csv),
                     _ => inner.text(element, Leniency::Csv),
                 };
                 ignored.handle_error(inner, result)?;
@@ -191,6 +209,9 @@ pub(crate) fn put_nested(
             nested.end_value();
             return Ok(());
         }
+    }
+    if is_row && !options.has_fixed_element_delimiter && may_be_postgres_row(text, width) {
+        return Err(ambiguous_row(&column.name, text));
     }
     let mut count = 0;
     for member in split(text, &options.element_delimiter).filter(|_| !text.is_empty()) {

@@ -6,6 +6,8 @@
 //! Without an option, a first line that names all columns is read in the same way. Unless the table sets a delimiter, the
 //! header also shows the file's delimiter.
 
+use super::ambiguity::{Ambiguities, FileStart, other_delimiter, rival_delimiter};
+use super::later_headers::LaterHeaders;
 use super::names::{LineKind, classify, positions, split};
 use super::options::{COMMON_DELIMITERS, CsvOptions, FirstLine};
 use super::records::{OpenQuotes, RecordExtent, RecordScan, fields, is_comment, scan};
@@ -30,10 +32,9 @@ pub(crate) struct CsvLayout {
     pub(crate) names: Vec<u8>,
     /// A line that may be a header or a row, and is therefore a bad record; empty if there is none.
     pub(crate) ambiguous_line: Vec<u8>,
-    /// The file may be in PostgreSQL's text format, and no option says whether its backslashes are escapes.
-    pub(crate) has_ambiguous_backslashes: bool,
-    /// As above, and the header has neither quotes nor a spreadsheet's line end. That format does not quote its fields.
-    pub(crate) has_ambiguous_quotes: bool,
+    pub(crate) ambiguities: Ambiguities,
+    /// `None` if an option says that all lines after the first are rows.
+    pub(crate) later_headers: Option<LaterHeaders>,
     /// Spaces follow the delimiters, and are not part of the fields.
     pub(crate) has_padding: bool,
     /// With `csv.ignore-first-line`, the fields that the skipped line contradicts.
@@ -78,6 +79,7 @@ pub(crate) fn parse_header(
     let at_end = at_end || head.len() >= HEAD_BYTES_MAX;
     let head = &head[..head.len().min(HEAD_BYTES_MAX)];
     let mut reader = HeaderParser {
+        table_options: options,
         options: Cow::Borrowed(options),
         columns,
         head,
@@ -97,6 +99,7 @@ pub(crate) fn parse_header(
 
 /// The records at a file's beginning, one after the other.
 struct HeaderParser<'a> {
+    table_options: &'a CsvOptions,
     /// Owned once the file has shown a delimiter.
     options: Cow<'a, CsvOptions>,
     columns: &'a [ColumnBuilder],
@@ -125,22 +128,23 @@ enum HeaderItem<'a> {
 impl<'a> HeaderParser<'a> {
     /// Skips Excel's line `sep=;`. Returns `false` if it needs more of the file.
     fn skip_separator_line(&mut self) -> Result<bool, ParseFailure> {
-        let begin = &self.head[..self.head.len().min(7)];
-        let (text, end) = match begin {
-            [b's', b'e', b'p', b'=', delimiter, b'\r', b'\n'] => (delimiter, 7),
-            [b's', b'e', b'p', b'=', delimiter, b'\n', ..] => (delimiter, 6),
-            begin => {
-                return Ok(self.at_end
-                    || begin.len() == 7
-                    || !b"sep=".starts_with(&begin[..begin.len().min(4)]));
-            }
+        let head = self.head;
+        let Some(newline) = memchr::memchr(b'\n', head) else {
+            return Ok(self.at_end);
         };
-        if *text != self.options.delimiter && !self.options.allows_delimiter(*text) {
-            let line = &self.head[..5];
-            return Err(delimiter_mismatch(1, line, &char::from(*text).to_string()));
+        let line = &head[..newline];
+        let line = line.strip_suffix(b"\r").unwrap_or(line);
+        let Some(delimiter) = declared_delimiter(line, self.columns.len()) else {
+            return Ok(true);
+        };
+        if delimiter != self.options.delimiter && !self.options.allows_delimiter(delimiter) {
+            return Err(delimiter_mismatch(1, line, &char::from(delimiter).to_string()));
         }
-        self.use_delimiter(*text);
-        self.start = Consumed { bytes: end, lines: 1 };
+        self.use_delimiter(delimiter);
+        self.start = Consumed {
+            bytes: newline + 1,
+            lines: 1,
+        };
         self.at = self.start;
         Ok(true)
     }
@@ -341,7 +345,8 @@ impl<'a> HeaderParser<'a> {
             .iter()
             .zip(&line.fields)
             .filter(|(column, field)| !column.is_text() && !field.is_empty());
-        let layout = CsvLayout::by_position(self.columns.len());
+        let mut layout = CsvLayout::by_position(self.columns.len());
+        layout.ambiguities.commas = self.suggests_other_delimiter(line);
         let has_values = values.clone().next().is_some();
         if has_values && values.all(|(column, field)| column.reads(field.as_bytes(), Leniency::Csv)) {
             let warning = DecodeWarning {
@@ -364,6 +369,11 @@ impl<'a> HeaderParser<'a> {
         self.begins(layout, line.end, vec![warning])
     }
 
+    /// Whether a skipped line has a field for each column only with another delimiter.
+    fn suggests_other_delimiter(&self, line: &HeaderLine<'_>) -> bool {
+        line.fields.len() == 1 && other_delimiter(&self.options, self.columns.len(), line.text).is_some()
+    }
+
     /// Skips the first record whatever it contains, as Flink does. If it has the columns in another order, values that happen to
     /// fit the types end in the wrong columns, so that is a warning.
     fn first_line(&mut self) -> Option<FileHeader> {
@@ -373,6 +383,7 @@ impl<'a> HeaderParser<'a> {
             HeaderItem::Unclear => return None,
             HeaderItem::End => {}
             HeaderItem::Line(line) => {
+                layout.ambiguities.commas = self.suggests_other_delimiter(&line);
                 layout.misplaced = self.misplaced(&line);
                 warnings.extend(layout.misplaced.iter().map(|misplaced| DecodeWarning {
                     what: "headers with the table's columns in another order, matched by position",
@@ -414,6 +425,10 @@ impl<'a> HeaderParser<'a> {
             if self.options.first_line == FirstLine::Row {
                 break;
             }
+            // A spreadsheet's empty row may precede the header that shows its delimiter.
+            if self.columns.len() > 1 && line.text.iter().all(|byte| b";|".contains(byte)) {
+                continue;
+            }
             let fits_as_row = self.fits_as_row(&row_options, line.text);
             match classify(&self.options, &self.column_names(), line.text, fits_as_row) {
                 LineKind::Header => {
@@ -426,7 +441,10 @@ impl<'a> HeaderParser<'a> {
                     return Ok(Some(header));
                 }
                 LineKind::Ambiguous => layout.ambiguous_line = line.text.to_vec(),
-                LineKind::Row => {}
+                LineKind::Row => {
+                    let types: Vec<_> = self.columns.iter().map(ColumnBuilder::data_type).collect();
+                    layout.ambiguities.commas = rival_delimiter(&row_options, &types, line.text).is_some();
+                }
             }
             break;
         }
@@ -447,12 +465,26 @@ impl<'a> HeaderParser<'a> {
     fn begins(&self, mut layout: CsvLayout, before: Consumed, warnings: Vec<DecodeWarning>) -> FileHeader {
         if let Cow::Owned(options) = &self.options {
             layout.delimiter = Some(options.delimiter);
-            // Excel's line `sep=` rules PostgreSQL out.
-            layout.has_ambiguous_backslashes =
-                options.delimiter == b'\t' && options.escape.is_none() && self.start.bytes == 0;
-            let is_plain = memchr::memchr2(b'"', b'\r', &self.head[..before.bytes]).is_none();
-            layout.has_ambiguous_quotes =
-                layout.has_ambiguous_backslashes && options.quote == Some(b'"') && is_plain;
+        }
+        let last_column = layout.fields.last().copied().flatten();
+        let start = FileStart {
+            head: self.head,
+            before_rows: &self.head[..before.bytes],
+            header: &layout.names,
+            delimiter: layout.delimiter,
+            has_separator_line: self.start.bytes > 0,
+            width: layout.fields.len(),
+            ends_with_text: last_column.is_some_and(|column| self.columns[column].is_text()),
+        };
+        let mut ambiguities = Ambiguities::new(self.table_options, &start);
+        ambiguities.commas = layout.ambiguities.commas;
+        layout.ambiguities = ambiguities;
+        if matches!(self.options.first_line, FirstLine::Detected | FirstLine::Header) {
+            layout.later_headers = Some(LaterHeaders::new(
+                &self.options,
+                &self.column_names(),
+                &layout.names,
+            ));
         }
         FileHeader {
             layout: FileLayout {
@@ -464,6 +496,21 @@ impl<'a> HeaderParser<'a> {
             warnings,
         }
     }
+}
+
+/// The delimiter of Excel's line `sep=;`. A program that saves the file again may quote the line, or fill it with empty fields.
+fn declared_delimiter(line: &[u8], columns: usize) -> Option<u8> {
+    let text = match line {
+        [b's', b'e', b'p', b'=', delimiter] => return Some(*delimiter),
+        // With one column, this is how the sink writes such a value.
+        [b'"', inner @ .., b'"'] if columns > 1 => inner,
+        _ => line,
+    };
+    let (key, value) = text.split_at_checked(4)?;
+    let delimiter = *value.first()?;
+    let is_common = COMMON_DELIMITERS.iter().any(|(byte, _)| *byte == delimiter);
+    let is_declaration = key.eq_ignore_ascii_case(b"sep=") && value.iter().all(|byte| *byte == delimiter);
+    (is_common && is_declaration).then_some(delimiter)
 }
 
 fn delimiter_mismatch(line: u64, text: &[u8], delimiter: &str) -> ParseFailure {

@@ -1,10 +1,12 @@
 //! The format `csv`, for files and messages. Pure.
 
+pub(crate) mod ambiguity;
 mod arrays;
 mod decoder;
 mod encoder;
 mod fill;
 pub(crate) mod header;
+mod later_headers;
 mod names;
 pub(crate) mod options;
 pub(crate) mod records;

@@ -1,5 +1,6 @@
 //! The `csv.*` options. Pure.
 
+use super::ambiguity::Ambiguities;
 use holdfast_dataflow::connector::ConnectorError;
 use holdfast_dataflow::option_table;
 use holdfast_dataflow::option_table::OptionTable;
@@ -82,6 +83,8 @@ pub(crate) struct CsvOptions {
     pub(crate) first_line: FirstLine,
     /// Set per file: its header shows that spaces follow the delimiters, and they are not part of the fields.
     pub(crate) has_padding: bool,
+    /// Set per file.
+    pub(crate) ambiguities: Ambiguities,
 }
 
 impl CsvOptions {
@@ -134,6 +137,7 @@ impl CsvOptions {
             allow_trailing_delimiter: options.value("csv.allow-trailing-comma")?.unwrap_or(true),
             fail_on_missing: options.flag("csv.fail-on-missing-columns")?,
             has_padding: trim,
+            ambiguities: Ambiguities::default(),
         };
         if csv.quote == Some(csv.delimiter) || csv.escape == Some(csv.delimiter) {
             return Err(options.invalid("csv.field-delimiter", "is also the quote or escape character"));

@@ -7,11 +7,11 @@ use arrow::datatypes::{DataType, TimeUnit};
 use holdfast_dataflow::graph::TableSpec;
 use proptest::prelude::*;
 
-const PEOPLE: [(&str, DataType); 2] = [("id", DataType::Int32), ("name", DataType::Utf8)];
-const TOWNS: [(&str, DataType); 2] = [("name", DataType::Utf8), ("city", DataType::Utf8)];
-const HEADER: (&str, &str) = ("csv.skip-header", "true");
+pub(super) const PEOPLE: [(&str, DataType); 2] = [("id", DataType::Int32), ("name", DataType::Utf8)];
+pub(super) const TOWNS: [(&str, DataType); 2] = [("name", DataType::Utf8), ("city", DataType::Utf8)];
+pub(super) const HEADER: (&str, &str) = ("csv.skip-header", "true");
 
-fn table(options: &[(&str, &str)], columns: &[(&str, DataType)]) -> TableSpec {
+pub(super) fn table(options: &[(&str, &str)], columns: &[(&str, DataType)]) -> TableSpec {
     let mut all = vec![("format", "csv")];
     all.extend_from_slice(options);
     test_table("filesystem", &all, columns)
@@ -19,14 +19,14 @@ fn table(options: &[(&str, &str)], columns: &[(&str, DataType)]) -> TableSpec {
 
 /// A file's rows as Holdfast would write them, with NULL as `~`, and its warnings.
 #[derive(Debug, PartialEq)]
-struct Read {
-    rows: Vec<String>,
+pub(super) struct Read {
+    pub(super) rows: Vec<String>,
     reported: Vec<String>,
-    bad: u64,
+    pub(super) bad: u64,
 }
 
 /// Reads a file as the connector does, showing `step` bytes more each time; with one byte each record is read by itself.
-fn read_by(table: &TableSpec, text: &[u8], step: usize) -> Result<Read, String> {
+pub(super) fn read_by(table: &TableSpec, text: &[u8], step: usize) -> Result<Read, String> {
     let failed = |e: ParseFailure| format!("{}: {}", e.line, e.reason);
     let format = super::text_codec(table).unwrap();
     let mut decoder = format.decoder(&table.schema, &table.unread);
@@ -84,12 +84,16 @@ fn read_by(table: &TableSpec, text: &[u8], step: usize) -> Result<Read, String> 
     })
 }
 
-fn read(options: &[(&str, &str)], columns: &[(&str, DataType)], text: &str) -> Result<Read, String> {
+pub(super) fn read(
+    options: &[(&str, &str)],
+    columns: &[(&str, DataType)],
+    text: &str,
+) -> Result<Read, String> {
     read_by(&table(options, columns), text.as_bytes(), text.len().max(1))
 }
 
 /// The rows of a file of which nothing needs telling.
-fn rows(options: &[(&str, &str)], columns: &[(&str, DataType)], text: &str) -> Vec<String> {
+pub(super) fn rows(options: &[(&str, &str)], columns: &[(&str, DataType)], text: &str) -> Vec<String> {
     let read = read(options, columns, text).unwrap();
     assert_eq!((read.reported, read.bad), (vec![], 0), "{text}");
     read.rows
@@ -207,11 +211,8 @@ fn a_first_line_that_names_the_columns_is_the_header_and_shows_the_delimiter() {
     assert_eq!(rows(&[], &TOWNS, "sep=;\nAnna;Berlin\n"), ["Anna|Berlin"]);
     let joined = read(&[], &TOWNS, "name,city\nAnna,Berlin\nname,city\n").unwrap();
     assert_eq!(joined.rows, ["Anna|Berlin"]);
-    // Only the first line can be a header, and only a header shows a delimiter.
-    assert_eq!(
-        rows(&[], &TOWNS, "a;b,c;d\nname,city\n"),
-        ["a;b|c;d", "name|city"]
-    );
+    // Only a header shows a delimiter.
+    assert_eq!(rows(&[], &TOWNS, "a;b,c;d\n"), ["a;b|c;d"]);
 }
 
 #[test]
@@ -247,8 +248,8 @@ fn a_line_that_may_be_a_header_or_a_row_is_a_bad_record() {
         (&TOWNS[..1], "\"name\"\nAnna\n", 1),
         (&TOWNS[..1], "INFO|name|started\nINFO|b|c\n", 1),
         (&TOWNS[..], "a;name;city;b,Rome\nAnna,Berlin\n", 1),
-        (&TOWNS[..], "7,name,city\nAnna,Berlin\n", 1),
-        (&TOWNS[..], "name,city,City\nAnna,Berlin\n", 1),
+        (&TOWNS[..], "Anna,Berlin\nname,city\n", 2),
+        (&TOWNS[..], "name,City,CITY\nAnna,Berlin\n", 1),
         (&[("a", DataType::Utf8), ("b", DataType::Utf8)], "b,a\nc,d\n", 1),
     ] {
         for step in [1, 1000] {

@@ -52,6 +52,7 @@ fn values_with_one_reading_are_read() {
         ),
         (&[], array(D::Int32), "\"{1,-2,NULL}\"", "[1,-2,null]"),
         (&[], array(D::Int32), "{}", "[]"),
+        (&[], array(D::Binary), r#""{""\\x6869""}""#, "[\"aGk=\"]"),
         (
             &[],
             array(timestamp(None)),
@@ -69,6 +70,15 @@ fn values_with_one_reading_are_read() {
     ] {
         assert_eq!(read(options, &data_type, field).as_deref(), Ok(wanted), "{field}");
     }
+}
+
+#[test]
+fn a_control_character_is_spelled_out_in_a_message() {
+    let reason = read(&[], &DataType::Boolean, "\u{1}").unwrap_err();
+    assert!(
+        reason.contains(r"'\u{1}'") && !reason.contains('\u{1}'),
+        "{reason}"
+    );
 }
 
 #[test]

@@ -13,6 +13,7 @@ use std::sync::Arc;
 
 mod changes;
 mod csv;
+mod csv_ambiguities;
 mod debezium;
 mod exports;
 mod foreign;
