@@ -64,13 +64,7 @@ impl TableSuspicion {
     }
 
     fn how(&self) -> String {
-        /// A table can have thousands of partitions.
-        const NAMED_MAX: usize = 5;
-        let named = self.changes.iter().take(NAMED_MAX);
-        let mut causes: Vec<_> = named.map(|change| change.how.as_str()).collect();
-        causes.extend((self.changes.len() > NAMED_MAX).then_some("had such a change of another partition"));
-        causes.dedup();
-        causes.join(", or ")
+        alternatives(&self.changes)
     }
 
     /// Nothing shows that the rows are the same, so the changes are a gap.
@@ -84,18 +78,13 @@ impl TableSuspicion {
         feed.diverge_by(&self.table, gap, &evidence, &self.how())
     }
 
-    fn confirm_by_count<L: LogPosition>(
-        &self,
-        feed: &mut TableFeed<'_, L>,
-        rows: i64,
-        own: i64,
-    ) -> CdcResult<()> {
+    /// The gap and the evidence if the table has `rows`, and the job `own`.
+    fn judge_difference(&self, rows: i64, own: i64) -> (LogGap, String) {
         let gap = match self.only_adds() && rows > own {
             true => LogGap::KeptKeys,
             false => LogGap::RemovedRows,
         };
-        let evidence = format!("has {rows} rows where the job has {own}, so it ");
-        feed.diverge_by(&self.table, gap, &evidence, &self.how())
+        (gap, format!("has {rows} rows where the job has {own}, so it "))
     }
 
     /// Compares the job's number with `rows`, which the table with this id has at the log's position.
@@ -107,7 +96,8 @@ impl TableSuspicion {
     ) -> CdcResult<()> {
         let own = feed.position.row_counts.insert(id, rows);
         if let Some(own) = own.filter(|own| *own != rows) {
-            return self.confirm_by_count(feed, rows, own);
+            let (gap, evidence) = self.judge_difference(rows, own);
+            return feed.diverge_by(&self.table, gap, &evidence, &self.how());
         }
         if self.has(SuspectedEffect::Added) && self.has(SuspectedEffect::Removed) {
             return feed.doubt(
@@ -136,11 +126,19 @@ impl TableSuspicion {
             self.presume(feed, "the log lacks the old values of some rows")?;
             return Ok(ValueChecksum::default());
         };
-        if found.rows != own.rows {
-            self.confirm_by_count(feed, found.rows, own.rows)?;
-        } else if found != own {
-            let evidence = "has other values than the job, so it ";
-            feed.diverge_by(&self.table, LogGap::UnknownKeys, evidence, &self.how())?;
+        // Only the first change names the loss, because a restart may meet further ones before it compares.
+        if let Some((first, later)) = self.changes.split_first().filter(|_| found != own) {
+            let (gap, mut evidence) = match found.rows == own.rows {
+                true => (
+                    LogGap::UnknownKeys,
+                    "has other values than the job, so it ".to_owned(),
+                ),
+                false => self.judge_difference(found.rows, own.rows),
+            };
+            if !later.is_empty() {
+                evidence += &format!("{}, or ", alternatives(later));
+            }
+            feed.diverge_by(&self.table, gap, &evidence, &first.how)?;
         }
         let mut difference = found;
         difference.add(own.negated());
@@ -158,4 +156,14 @@ impl TableSuspicion {
             *rows += difference.rows;
         }
     }
+}
+
+fn alternatives(changes: &[SuspectedChange]) -> String {
+    /// A table can have thousands of partitions.
+    const NAMED_MAX: usize = 5;
+    let named = changes.iter().take(NAMED_MAX);
+    let mut causes: Vec<_> = named.map(|change| change.how.as_str()).collect();
+    causes.extend((changes.len() > NAMED_MAX).then_some("had such a change of another partition"));
+    causes.dedup();
+    causes.join(", or ")
 }

@@ -258,9 +258,8 @@ impl<'a, D: CdcDatabase, H: CdcHost<D::Position>> CascadeRun<'_, 'a, D, H> {
             row.values[column] = Some(value.to_string().into_bytes());
         }
         merger.pending.push_kept(&row, Some(RowKind::Delete));
-        // The parent may have had no child.
+        // The parent may have had no child. So the number of rows stays as an upper bound, and the checksum is unknown.
         merger.feed.position.checksums = None;
-        merger.feed.position.row_count = None;
         Ok(())
     }
 

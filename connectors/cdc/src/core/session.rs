@@ -389,7 +389,6 @@ impl<'a, D: CdcDatabase, H: CdcHost<D::Position>> CaptureSession<'a, D, H> {
 
     async fn compare_checksums(&mut self, index: usize, name: &SourceTableName) -> CdcResult<AuditProgress> {
         let follower = &mut self.follower;
-        // The changes that are raised meanwhile are left out, so that a loss is the same after a restart.
         let suspicion = TableSuspicion::of(&follower.mergers[index].feed, name);
         let found = ChecksumRead { follower, index }.run(name).await?;
         let feed = &mut follower.mergers[index].feed;
