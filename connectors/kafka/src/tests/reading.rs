@@ -38,7 +38,7 @@ pub(super) fn failure(reader: &mut Box<dyn SourceReader>) -> String {
         error.is_some()
     });
     let Some(ConnectorError {
-        kind: ConnectorErrorKind::Data,
+        kind: ConnectorErrorKind::Data | ConnectorErrorKind::Loss,
         message: text,
         ..
     }) = error
