@@ -8,7 +8,7 @@
 use super::login::UploadLogin;
 use super::names::WriterNames;
 use super::object_commit::complete_all;
-use super::object_recovery::Deletion;
+use super::object_recovery::DeletionOutcome;
 use super::output::SinkOptions;
 use super::part::{PartFile, PartWriter};
 use super::rolling;
@@ -57,7 +57,7 @@ pub(super) struct ObjectTarget {
     pub(super) output: Arc<SinkOptions>,
     login: Mutex<UploadLogin>,
     /// The outcome of the probe before the first copy.
-    probed_deletion: OnceCell<Deletion>,
+    probed_deletion: OnceCell<DeletionOutcome>,
 }
 
 /// An upload that waits to be completed.
@@ -259,7 +259,7 @@ impl ObjectTarget {
         deadline: Duration,
     ) -> Result<Option<String>, ConnectorError> {
         let probe = || self.probe_deletion(format!("{}-probe", file.hidden_name));
-        if let Deletion::Refused(_) = self.probed_deletion.get_or_try_init(probe).await? {
+        if let DeletionOutcome::Refused(_) = self.probed_deletion.get_or_try_init(probe).await? {
             return Ok(None);
         }
         let hidden_name = self.upload_hidden(file, deadline).await?;
@@ -267,7 +267,7 @@ impl ObjectTarget {
     }
 
     /// Writes an empty object and deletes it. A retention policy refuses only the deletion of an object that exists.
-    async fn probe_deletion(&self, name: String) -> Result<Deletion, ConnectorError> {
+    async fn probe_deletion(&self, name: String) -> Result<DeletionOutcome, ConnectorError> {
         let path = self.path(&name)?;
         let written = upload_step(
             STORAGE_DEADLINE,
@@ -282,8 +282,8 @@ impl ObjectTarget {
     /// Why uploads have no copies. The error names the probe's object, which stays.
     pub(super) fn refused_deletion(&self) -> Option<&ConnectorError> {
         match self.probed_deletion.get()? {
-            Deletion::Done => None,
-            Deletion::Refused(error) => Some(error),
+            DeletionOutcome::Done => None,
+            DeletionOutcome::Refused(error) => Some(error),
         }
     }
 

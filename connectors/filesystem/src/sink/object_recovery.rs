@@ -19,7 +19,7 @@ use std::time::Duration;
 const LISTING_WAIT: Duration = Duration::from_secs(1);
 
 /// A store's final answer to a deletion.
-pub(super) enum Deletion {
+pub(super) enum DeletionOutcome {
     Done,
     /// A missing permission or a retention policy keeps the object.
     Refused(ConnectorError),
@@ -66,23 +66,23 @@ impl ObjectTarget {
 
     pub(super) async fn delete(&self, name: &str) -> Result<(), ConnectorError> {
         match self.try_delete(name).await? {
-            Deletion::Done => Ok(()),
-            Deletion::Refused(error) => Err(error),
+            DeletionOutcome::Done => Ok(()),
+            DeletionOutcome::Refused(error) => Err(error),
         }
     }
 
     /// Azure and Google refuse to delete a missing object. A proxy may say "not found" too, so the store is asked.
-    pub(super) async fn try_delete(&self, name: &str) -> Result<Deletion, ConnectorError> {
+    pub(super) async fn try_delete(&self, name: &str) -> Result<DeletionOutcome, ConnectorError> {
         let path = self.path(name)?;
         let Err(error) = self.location.store.delete(&path).await else {
-            return Ok(Deletion::Done);
+            return Ok(DeletionOutcome::Done);
         };
         if matches!(error, object_store::Error::NotFound { .. }) && self.is_missing(name).await? {
-            return Ok(Deletion::Done);
+            return Ok(DeletionOutcome::Done);
         }
         let failure = self.failed("delete", name, &error);
         match StoreRefusal::of(&error) {
-            Some(StoreRefusal::AccessDenied) => Ok(Deletion::Refused(failure)),
+            Some(StoreRefusal::AccessDenied) => Ok(DeletionOutcome::Refused(failure)),
             _ => Err(failure),
         }
     }

@@ -3,7 +3,7 @@
 use super::ledger::Piece;
 use super::staging::{Append, TableFiles};
 use crate::sink::object::{ObjectTarget, part_deadline, wait};
-use crate::sink::object_recovery::Deletion;
+use crate::sink::object_recovery::DeletionOutcome;
 use bytes::Bytes;
 use futures::future::try_join_all;
 use holdfast_common::limits::{SINK_PART_BYTES, STORAGE_DEADLINE};
@@ -224,7 +224,7 @@ impl TableFiles for RemoteFiles {
             let deletions =
                 async move { try_join_all(round.iter().map(|name| target.try_delete(name))).await };
             for deletion in wait(2 * STORAGE_DEADLINE, deletions)?? {
-                if let Deletion::Refused(error) = deletion {
+                if let DeletionOutcome::Refused(error) = deletion {
                     tracing::warn!(objects = names.len(), %error, "abandoned objects stay in a sink's staging directory");
                     return Ok(());
                 }
