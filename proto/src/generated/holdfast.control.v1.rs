@@ -152,6 +152,9 @@ pub struct Register {
     /// Its former leader fell silent, and did not close the stream. Other workers may still be attached to that one.
     #[prost(bool, tag = "91")]
     pub follows_silent_leader: bool,
+    /// Where it has file systems mounted, except the root and those of the kernel and of container runtimes.
+    #[prost(string, repeated, tag = "112")]
+    pub mount_points: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
 }
 /// A worker's memory and its limit. Absent if it knows no limit.
 #[derive(Clone, PartialEq, ::prost::Message)]
@@ -546,6 +549,9 @@ pub struct HeartbeatReply {
     /// Repeated until its report has arrived.
     #[prost(message, optional, tag = "4")]
     pub probe: ::core::option::Option<ProbeRequest>,
+    /// The leader has not heard from a majority lately, so another one may soon replace the worker's attempts.
+    #[prost(bool, tag = "5")]
+    pub is_quorum_late: bool,
     /// As in Welcome.
     #[prost(uint64, optional, tag = "50")]
     pub clock_ms: ::core::option::Option<u64>,
@@ -886,6 +892,14 @@ pub struct Deploy {
     pub output_directories: ::prost::alloc::vec::Vec<
         super::super::snapshot::v1::OutputDirectory,
     >,
+    /// Until it has any: those of the job that it continues.
+    #[prost(message, repeated, tag = "112")]
+    pub earlier_directories: ::prost::alloc::vec::Vec<
+        super::super::snapshot::v1::OutputDirectory,
+    >,
+    /// The mount points of all workers, if the attempt may be the first one to write a directory.
+    #[prost(string, repeated, tag = "113")]
+    pub mount_points: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct SlotLocation {
@@ -1115,6 +1129,10 @@ pub struct Commit {
     /// As in Deploy.
     #[prost(message, repeated, tag = "110")]
     pub output_directories: ::prost::alloc::vec::Vec<
+        super::super::snapshot::v1::OutputDirectory,
+    >,
+    #[prost(message, repeated, tag = "112")]
+    pub earlier_directories: ::prost::alloc::vec::Vec<
         super::super::snapshot::v1::OutputDirectory,
     >,
     /// No attempt follows, so the job's markers are removed from its directories.
