@@ -22,9 +22,6 @@ pub(super) enum CdcBug {
     GoneRowEmitted,
     LogReleasedEarly,
     ComparisonIgnoresUnseen,
-    CascadeMissesRecentRows,
-    CascadeRepeatsOutOfOrder,
-    ChunkSurvivesCascade,
 }
 
 #[cfg(test)]

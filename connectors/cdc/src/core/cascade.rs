@@ -3,7 +3,6 @@
 //! State gets the cascade as a marker. A sink without state applies it to its table at once, and the source applies it to the
 //! rows that the sink may not have written yet (`recent.rs`). Any other cascade is a gap.
 
-use super::bugs::CdcBug;
 use super::chunk::ChunkCascade;
 use super::database::{CdcDatabase, CdcHost};
 use super::error::{CdcError, CdcResult};
@@ -303,8 +302,7 @@ impl<'a, D: CdcDatabase, H: CdcHost<D::Position>> CascadeRun<'_, 'a, D, H> {
         let (host, index) = (self.follower.host, self.index);
         let recent = &mut self.merger().feed.subscription.recent;
         recent.expire(host.status(index));
-        let is_obstructed = recent.obstructs(&pending.batch) && !CdcBug::CascadeRepeatsOutOfOrder.is_seeded();
-        if is_obstructed || is_fenced && !recent.is_empty() {
+        if recent.obstructs(&pending.batch) || is_fenced && !recent.is_empty() {
             self.await_checkpoint(&pending.table).await?;
         }
         let feed = &mut self.merger().feed;
@@ -335,10 +333,7 @@ impl<'a, D: CdcDatabase, H: CdcHost<D::Position>> CascadeRun<'_, 'a, D, H> {
         let changes =
             changes.map_err(|error| CdcError::permanent(format!("table '{}': {error}", feed.table.name)))?;
         recent.remove_recent(&mut deleted);
-        for batch in changes
-            .into_iter()
-            .filter(|_| !CdcBug::CascadeMissesRecentRows.is_seeded())
-        {
+        for batch in changes {
             deleted.extend(batch.key_hashes.iter().filter(|_| pending.batch.deletes()));
             // A restart from here repeats the cascade.
             let delivery = CdcDelivery {

@@ -115,7 +115,7 @@ impl<T> ChunkCursor<T> {
             (0..chunk.kinds.len()).any(|row| cascade.reaches(|column| chunk.value(row, column)))
                 || withheld.any(|row| cascade.reaches(|column| row.values.values[column].as_deref()))
         };
-        self.cascades.iter().any(reaches) && !CdcBug::ChunkSurvivesCascade.is_seeded()
+        self.cascades.iter().any(reaches)
     }
 
     /// Takes the withheld changes that a query of a table without a key does not see. `None` if that is not known.

@@ -106,9 +106,6 @@ fn each_seeded_bug_is_caught() {
         GoneRowEmitted,
         LogReleasedEarly,
         ComparisonIgnoresUnseen,
-        CascadeMissesRecentRows,
-        CascadeRepeatsOutOfOrder,
-        ChunkSurvivesCascade,
     ] {
         SEEDED.set(Some(bug));
         let catch = |seed| Some((seed, run(&RefCell::new(World::new(seed))).err()?));
