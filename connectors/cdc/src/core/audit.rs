@@ -21,7 +21,8 @@ pub(crate) enum CountOutcome<V> {
     Counted(CountedRows<V>),
     /// A lock or an invisible commit is in the way.
     Postponed,
-    /// With the reason.
+    TimedOut,
+    /// The table cannot be read, for this reason.
     Unavailable(String),
 }
 

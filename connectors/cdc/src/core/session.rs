@@ -375,9 +375,12 @@ impl<'a, D: CdcDatabase, H: CdcHost<D::Position>> CaptureSession<'a, D, H> {
                     TableSuspicion::of(&merger.feed, name).judge_count(&mut merger.feed, id, counted.rows)?;
                 }
             }
-            _ if feed.position.checksums.is_some() => return self.compare_checksums(index, name).await,
             Some((_, CountOutcome::Unavailable(reason))) => {
                 TableSuspicion::of(feed, name).presume(feed, &reason)?
+            }
+            _ if feed.position.checksums.is_some() => return self.compare_checksums(index, name).await,
+            Some((_, CountOutcome::TimedOut)) => {
+                TableSuspicion::of(feed, name).presume(feed, "counting its rows took too long")?;
             }
             None => TableSuspicion::of(feed, name)
                 .presume(feed, "the job has not read all of its rows and changes")?,

@@ -10,6 +10,7 @@ use std::time::Instant;
 const SETTINGS: &str =
     "SET LOCAL lock_timeout = '1s'; SET LOCAL statement_timeout = '5min'; SET LOCAL row_security = off";
 const LOCK_NOT_AVAILABLE: &str = "55P03";
+const QUERY_CANCELED: &str = "57014";
 const DEADLOCK_DETECTED: &str = "40P01";
 
 impl PostgresSource {
@@ -40,6 +41,7 @@ impl PostgresSource {
             Err(error) => match error.server_code.as_deref() {
                 None => return Err(error.into()),
                 Some(LOCK_NOT_AVAILABLE | DEADLOCK_DETECTED) => CountOutcome::Postponed,
+                Some(QUERY_CANCELED) => CountOutcome::TimedOut,
                 Some(_) => CountOutcome::Unavailable(format!("counting its rows failed: {error}")),
             },
         };

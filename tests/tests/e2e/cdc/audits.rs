@@ -123,7 +123,10 @@ pub fn hidden_changes(server: &mut Server) -> Result<()> {
             &["TRUNCATE @.a", "ANALYZE @.t", LOAD, ATTACH, INSERT, UPDATE],
             Stops("as many rows as it has lost"),
         ),
-        (&["TRUNCATE @.a", "ANALYZE @.t", POLICY], truncated),
+        (
+            &["TRUNCATE @.a", "ANALYZE @.t", POLICY],
+            Stops("counting its rows failed"),
+        ),
         (
             &["TRUNCATE @.a", "ANALYZE @.t", UPDATE, POLICY],
             Stops("cannot be compared"),
