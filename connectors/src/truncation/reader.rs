@@ -6,6 +6,7 @@
 
 use super::tally::RowTally;
 use holdfast_common::CheckpointId;
+use holdfast_dataflow::cascade::CascadeTargets;
 use holdfast_dataflow::connector::{
     ConnectorError, ConnectorErrorKind, SnapshotChanges, SnapshotEntry, SourceContext, SourceLag, SourcePoll,
     SourceReader, SplitDemand, SplitState,
@@ -203,6 +204,10 @@ impl SourceReader for TruncatingReader {
     fn truncate_sinks_with(&mut self, truncate: TruncateSinks) {
         self.tally.events.enable();
         self.sinks = Some(truncate);
+    }
+
+    fn apply_cascades_with(&mut self, targets: CascadeTargets) {
+        self.inner.apply_cascades_with(targets);
     }
 
     fn origins(&self) -> Option<RowOrigins> {
