@@ -41,6 +41,17 @@ fn one_acceptance_covers_all_rows_and_operators_of_a_changelog() {
 }
 
 #[test]
+fn a_deletion_that_would_leave_its_key_in_an_upsert_sink_blocks() {
+    let mut job = started(
+        "CREATE TABLE o (k INT, a INT, b INT, PRIMARY KEY (k) NOT ENFORCED) ROWS(''); INSERT INTO o SELECT * FROM r",
+        1,
+    );
+    feed(&mut job, "r: +I 1 1 1, -D 2 2 2");
+    block_and_accept(&mut job, "-D 1 1 2");
+    assert_eq!(output(&mut job, "r: -D 1 1 3"), "");
+}
+
+#[test]
 fn what_the_script_asks_for_is_counted() {
     let changes = |options: &str| {
         format!(

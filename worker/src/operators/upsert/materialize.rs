@@ -16,6 +16,7 @@ use crate::operators::{OperatorContext, OperatorError, OperatorFailure};
 use crate::state::StateError;
 use crate::state::table::EntryIndex;
 use holdfast_common::JobId;
+use holdfast_dataflow::loss::Loss;
 use holdfast_dataflow::retractions::RetractionRule;
 use holdfast_dataflow::rows::{RowBatch, RowKind};
 use holdfast_dataflow::warnings::Warnings;
@@ -37,18 +38,25 @@ pub struct Materialize {
     blocked_job: Option<JobId>,
     /// See [`OperatorContext::has_former_values`].
     has_former_values: bool,
+    /// See [`OperatorContext::unknown_retraction_loss`]. Operators with state have checked the rows that they emit.
+    loss: Option<Loss>,
     warnings: Arc<Warnings>,
 }
 
 impl Materialize {
     pub fn new(context: &OperatorContext<'_>) -> Self {
         let rule = context.retractions;
+        let has_source_rows = matches!(rule, RetractionRule::MaterializeSourceRows);
         Self {
             by_key: matches!(rule, RetractionRule::MaterializeByKey),
-            has_source_rows: matches!(rule, RetractionRule::MaterializeSourceRows),
+            has_source_rows,
             has_padded_deletes: matches!(rule, RetractionRule::MaterializePaddedDeletes),
             blocked_job: context.blocked_job,
             has_former_values: context.has_former_values,
+            loss: context
+                .unknown_retraction_loss
+                .clone()
+                .filter(|_| has_source_rows),
             warnings: context.warnings.clone(),
         }
     }
@@ -89,6 +97,11 @@ impl Materialize {
         {
             return Err(OperatorFailure::OutdatedState(job).into());
         } else if versions.newest().is_some() {
+            if let Some(loss) = &self.loss {
+                self.warnings
+                    .block_unless_accepted(loss)
+                    .map_err(OperatorError::loss)?;
+            }
             self.warnings.report(UNMATCHED, 1, || {
                 format!(
                     "{}; the row was inserted before the job's start position, or its values have changed since, \
