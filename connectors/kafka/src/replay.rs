@@ -3,7 +3,7 @@
 use super::position::{PartitionPosition, TopicPartition};
 use super::source::{OffsetSpec, SourceConfig};
 use super::{errors, start};
-use holdfast_dataflow::connector::{ConnectorError, Replay, SplitState};
+use holdfast_dataflow::connector::{Changelog, ConnectorError, Replay, SplitState};
 use holdfast_kafka_client::{At, Error, KafkaCluster, TopicId, TopicMetadata};
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -44,9 +44,22 @@ pub(super) fn missing_input(
 ) -> Result<Option<String>, ConnectorError> {
     let cluster = KafkaCluster::new(reading.settings.clone(), REQUEST_TIMEOUT);
     let config = Arc::clone(reading);
-    let (topics, oldest) = errors::wait(DEADLINE, move || async move {
-        oldest_offsets(&cluster, &config).await
+    let (topics, oldest, compacted) = errors::wait(DEADLINE, move || async move {
+        let (topics, oldest) = oldest_offsets(&cluster, &config).await?;
+        let mut compacted = None;
+        // Compaction keeps the rows of a changelog, but not those of an append-only table.
+        if config.changelog == Changelog::Append {
+            for topic in &topics {
+                if cluster.topic_config(topic).await.is_compacted == Some(true) {
+                    compacted = Some(topic.name.clone());
+                }
+            }
+        }
+        Ok((topics, oldest, compacted))
     })?;
+    if let Some(name) = compacted {
+        return Ok(Some(format!("topic '{name}' is compacted")));
+    }
     if read.is_empty() {
         let trimmed = oldest.iter().find(|(_, offset)| **offset > 0);
         return Ok(trimmed.map(|(topic_partition, _)| format!("{topic_partition} no longer has offset 0")));

@@ -233,6 +233,12 @@ impl Source for FileSource {
     }
 
     fn missing_input(&self, read: &[SplitState]) -> Result<Option<String>, ConnectorError> {
+        // A directory keeps no trace of the files that were archived.
+        if read.is_empty() {
+            return Ok(Some(
+                "it is no longer known which files that job has read".to_owned(),
+            ));
+        }
         let mut read = read.to_vec();
         self.table.take_pruned(&mut read);
         super::replay::missing_file(&self.table_for_reader()?, &self.format, &read)

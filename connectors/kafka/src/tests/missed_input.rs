@@ -164,6 +164,9 @@ fn a_rerun_misses_only_the_records_that_the_earlier_job_has_read() {
     drop(reader);
     assert_eq!(missing(&checkpoint), "");
     assert!(missing(&[]).ends_with("no longer has offset 0"));
+    mock.state().cleanup_policy = Some("compact");
+    assert!(missing(&checkpoint).ends_with("is compacted"));
+    mock.state().cleanup_policy = Some("delete");
     mock.state().logs[0].start = 3;
     assert!(missing(&checkpoint).ends_with("no longer has offset 2"));
     mock.state().recreate(1);

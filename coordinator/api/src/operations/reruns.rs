@@ -193,9 +193,13 @@ impl SourceDependence<'_> {
     }
 }
 
-/// What a table no longer has of the input that was read up to these positions, which are empty if they are unknown.
-async fn missing_input(api: &Api, table: &TableSpec, read: Vec<SplitState>) -> Option<String> {
-    let has_positions = !read.is_empty();
+/// What a table no longer has of the input that was read up to these positions, if they are known.
+async fn missing_input(api: &Api, table: &TableSpec, read: Option<Vec<SplitState>>) -> Option<String> {
+    if read.as_ref().is_some_and(Vec::is_empty) {
+        return None;
+    }
+    let has_positions = read.is_some();
+    let read = read.unwrap_or_default();
     let (registry, table) = (Arc::clone(&api.deps.registry), table.clone());
     let asking = holdfast_runtime::blocking(move || registry.source(&table)?.missing_input(&read));
     let failure = match tokio::time::timeout(STORAGE_DEADLINE, asking).await {
@@ -263,21 +267,17 @@ impl EarlierJob {
         self.has_checkpoint().then_some(node.uid.as_str())
     }
 
-    /// The positions of a source in the job's newest state; none if that is gone or unreadable.
-    async fn positions(&self, api: &Api, uid: &str) -> Vec<SplitState> {
+    /// The positions of a source in the job's newest state; `None` if that is gone or unreadable.
+    async fn positions(&self, api: &Api, uid: &str) -> Option<Vec<SplitState>> {
         let location = match self.job.latest_restorable() {
             Some(checkpoint) if !self.job.status.is_terminal() => Some(checkpoint_location(api, checkpoint)),
             _ => last_location(api, &self.job),
         };
-        let (Some(location), Ok(store)) = (location, api.deps.snapshots.store().await) else {
-            return Vec::new();
-        };
-        let Ok(state) = Savepoint::open(&location, store.settings()).await else {
-            return Vec::new();
-        };
+        let store = api.deps.snapshots.store().await.ok()?;
+        let state = Savepoint::open(&location?, store.settings()).await.ok()?;
         let plan = JobTopology::of(&self.graph);
         let splits = inspect::splits(&state.store, Some(Arc::new(state.manifest)), &plan, uid).await;
-        splits.ok().flatten().unwrap_or_default()
+        splits.ok().flatten()
     }
 }
 

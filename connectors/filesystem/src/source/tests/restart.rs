@@ -145,6 +145,8 @@ fn a_rerun_misses_a_file_that_is_gone_but_none_that_is_renamed_or_longer() {
     assert_eq!(read, [1]);
     let missing = || source.missing_input(&states).unwrap().unwrap_or_default();
     assert_eq!(missing(), "");
+    let unknown = source.missing_input(&[]).unwrap().unwrap();
+    assert!(unknown.contains("no longer known which files"), "{unknown}");
     append(&first, "2,a\n");
     assert_eq!(missing(), "");
     std::fs::rename(&first, &renamed).unwrap();
