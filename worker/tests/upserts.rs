@@ -405,10 +405,16 @@ fn what_cannot_be_decided_is_counted() {
     let counted =
         format!("INSERT INTO numbers SELECT CHAR_LENGTH(c.name), COUNT(*) FROM {LOOKUP} GROUP BY c.name");
     let copy = "INSERT INTO numbers SELECT * FROM keyless";
+    let expiring = &format!("SET 'table.exec.state.ttl' = '1 h'; {copy}")[..];
     let sums = "INSERT INTO numbers SELECT customer, COUNT(*) FROM upserts GROUP BY customer";
     for (query, table, rows, wanted) in [
         (sums, "upserts", "-D 1 null", "the job has no row of their key"),
-        (copy, "keyless", "+I 1 5, -D 1 6", "matched no row of their key"),
+        (
+            expiring,
+            "keyless",
+            "+I 1 5, -D 1 6",
+            "matched no row of their key",
+        ),
         (copy, "keyless", "+I 1 5, +I 1 5, -D 1 5", "an equal row remains"),
         (&counted, "orders", "+I 1 7, -D 1 7", "repeated their lookup"),
     ] {
