@@ -153,7 +153,7 @@ pub const CASES: &[Case] = &[
     two_columns("INT", "1\ta", &["1"]),
     two_columns("INT", "1,a\n,", &["1|null"]),
     Case { options: NO_HEADER, ..two_columns("INT", "value,other\n1,a", &["value|1", "1"]) },
-    two_columns("INT", "Value?,Else\n1,a", &["Value?|1", "1"]),
+    two_columns("INT", "Amount,Else\n1,a", &["Amount|1", "1"]),
     two_columns("STRING", "value,else\nx,a", &["x", "value|x"]),
     two_columns("STRING", "value\tother\nC:\\\\x\ta", &["C:\\x", "C:\\\\x"]),
     two_columns("STRING", "value\tother\n\"x\"\ta", &["\"x\"", "x"]),
