@@ -430,8 +430,10 @@ impl<'a> HeaderParser<'a> {
                 continue;
             }
             let fits_as_row = self.fits_as_row(&row_options, line.text);
+            let is_row_with_other_delimiter =
+                fits_as_row && self.columns.len() > 1 && self.options.delimiter != row_options.delimiter;
             match classify(&self.options, &self.column_names(), line.text, fits_as_row) {
-                LineKind::Header => {
+                LineKind::Header if !is_row_with_other_delimiter => {
                     let mut header = self.named(&line, &self.positions(&line.fields), None)?;
                     header.detected_bytes = line.end.bytes - self.start.bytes;
                     if line.fields.len() == 1 {
@@ -440,7 +442,7 @@ impl<'a> HeaderParser<'a> {
                     }
                     return Ok(Some(header));
                 }
-                LineKind::Ambiguous => layout.ambiguous_line = line.text.to_vec(),
+                LineKind::Header | LineKind::Ambiguous => layout.ambiguous_line = line.text.to_vec(),
                 LineKind::Row => {
                     let types: Vec<_> = self.columns.iter().map(ColumnBuilder::data_type).collect();
                     layout.ambiguities.commas = rival_delimiter(&row_options, &types, line.text).is_some();

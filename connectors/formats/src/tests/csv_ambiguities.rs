@@ -23,6 +23,12 @@ fn assert_fails(options: Options<'_>, columns: Columns<'_>, text: &str, wanted: 
 }
 
 #[test]
+fn a_row_that_is_a_header_with_another_delimiter_is_not_skipped() {
+    assert_fails(&[], &TOWNS, "name;city,\n", "1: 'name;city,' has column names");
+    assert_eq!(rows(&[], &TOWNS, "name;city\na;b\n"), ["a|b"]);
+}
+
+#[test]
 fn a_header_may_have_decorated_names() {
     let columns = [("first_name", DataType::Utf8), ("last_name", DataType::Utf8)];
     for header in [
