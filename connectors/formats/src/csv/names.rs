@@ -2,6 +2,7 @@
 
 use super::options::CsvOptions;
 use super::records::fields;
+use unicode_normalization::UnicodeNormalization;
 
 /// What the first line of a file is if no option says it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -24,17 +25,17 @@ pub(crate) fn split(options: &CsvOptions, text: &[u8]) -> Vec<String> {
     fields
 }
 
-/// A name in lower case, without spaces, separators and quotes.
+/// A name in lower case, with composed accents, and without spaces, separators and quotes.
 fn plain_name(name: &str) -> String {
     let letters = name
-        .chars()
+        .nfc()
         .filter(|c| !matches!(c, ' ' | '_' | '-' | '"' | '\'' | '`'));
     letters.flat_map(char::to_lowercase).collect()
 }
 
 /// The letters and digits of a name, in lower case.
 pub(crate) fn letters(name: &str) -> impl Iterator<Item = char> {
-    name.chars()
+    name.nfc()
         .filter(|c| c.is_alphanumeric())
         .flat_map(char::to_lowercase)
 }

@@ -29,6 +29,12 @@ fn a_row_that_is_a_header_with_another_delimiter_is_not_skipped() {
 }
 
 #[test]
+fn a_header_may_have_decomposed_accents() {
+    let columns = [("größe", DataType::Utf8), ("café", DataType::Utf8)];
+    assert_eq!(rows(&[], &columns, "cafe\u{301},gro\u{308}ße\nx,y\n"), ["y|x"]);
+}
+
+#[test]
 fn a_header_may_have_decorated_names() {
     let columns = [("first_name", DataType::Utf8), ("last_name", DataType::Utf8)];
     for header in [
