@@ -12,6 +12,8 @@ const CODE_PREFIX: &str = "data loss ";
 const HEX_DIGITS: usize = 12;
 /// See [`LossId::is_past`].
 const PAST_BIT: u64 = 1 << (4 * HEX_DIGITS - 1);
+/// See [`LossId::may_recur`].
+const RECURRING_BIT: u64 = PAST_BIT >> 1;
 
 /// Names one occurrence of a loss within a job. Every attempt that meets the occurrence computes the same id.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
@@ -28,7 +30,7 @@ impl LossId {
     /// The id of the loss of this kind at this occurrence. Ids are stored, so the hash never changes.
     #[must_use]
     pub fn of(kind: &str, occurrence: &str) -> Self {
-        Self(xxh3_64(format!("{kind}\0{occurrence}").as_bytes()) & (PAST_BIT - 1))
+        Self(xxh3_64(format!("{kind}\0{occurrence}").as_bytes()) & (RECURRING_BIT - 1))
     }
 
     /// The same occurrence as one that [is past](Self::is_past).
@@ -41,6 +43,19 @@ impl LossId {
     #[must_use]
     pub fn is_past(self) -> bool {
         self.0 & PAST_BIT != 0
+    }
+
+    /// The same occurrence as one that [may recur](Self::may_recur).
+    #[must_use]
+    pub fn recurring(self) -> Self {
+        Self(self.0 | RECURRING_BIT)
+    }
+
+    /// Whether a later event can have the same id, because the loss is a condition that an attempt finds when it starts, such
+    /// as a missing file. Its acceptance therefore ends with the first checkpoint of an attempt.
+    #[must_use]
+    pub fn may_recur(self) -> bool {
+        self.0 & RECURRING_BIT != 0
     }
 
     /// The words by which a message names the loss.
@@ -91,7 +106,7 @@ mod tests {
         #[test]
         fn a_wrapped_message_names_its_loss(occurrence in ".*", before in "[^d]*", after in ".*") {
             let id = LossId::of("kind", &occurrence);
-            prop_assert!(!id.is_past());
+            prop_assert!(!id.is_past() && !id.may_recur());
             prop_assert!(LossId::named_in(&id.past().code()).is_some_and(LossId::is_past));
             prop_assert_eq!(LossId::named_in(&format!("{before}{}: {after}", id.code())), Some(id));
         }

@@ -46,12 +46,22 @@ impl Loss {
         self
     }
 
+    /// Marks a loss that [may recur](LossId::may_recur). The task must look for it before its first checkpoint, and report any
+    /// later occurrence with [`Self::to_error`], since the acceptances of a running task do not change.
+    #[must_use]
+    pub fn recurring(mut self) -> Self {
+        self.id = self.id.recurring();
+        self
+    }
+
     #[must_use]
     pub fn id(&self) -> LossId {
         self.id
     }
 
-    pub(crate) fn to_error(&self) -> ConnectorError {
+    /// The error that blocks the job.
+    #[must_use]
+    pub fn to_error(&self) -> ConnectorError {
         let message = format!("{}: {}", self.id.code(), self.message);
         ConnectorError::new(ConnectorErrorKind::Loss, message)
     }

@@ -145,6 +145,10 @@ fn complete(
         written_bytes: details.written_bytes,
         failure: None,
     };
+    let newest = job.checkpoints.values().next_back();
+    if newest.is_none_or(|newest| newest.attempt != attempt) {
+        crate::losses::expire_acceptances(job);
+    }
     job.checkpoints.insert(number, record);
     job.blocked.lift(Unblock::CheckpointRestorable);
     job.checkpoint_stats.newest_completed = number;

@@ -5,7 +5,7 @@ use crate::blocked::Unblock;
 use crate::command::{Rejection, Response};
 use crate::fallback::report;
 use crate::jobs::find_live;
-use crate::state::State;
+use crate::state::{Job, State};
 use holdfast_common::JobId;
 use holdfast_common::limits::ACCEPTED_LOSSES_PER_JOB;
 use holdfast_common::loss::LossId;
@@ -30,4 +30,10 @@ pub(crate) fn accept(state: &mut State, id: JobId, loss: LossId) -> ApplyResult 
     job.blocked.lift(Unblock::LossAccepted);
     report(job, format!("a user has accepted the loss {loss}"), now_ms);
     Ok(Response::Done)
+}
+
+/// An attempt has completed its first checkpoint, so it has passed the accepted losses that [may recur](LossId::may_recur), or
+/// their cause was repaired.
+pub(crate) fn expire_acceptances(job: &mut Job) {
+    job.accepted_losses.retain(|loss| !loss.may_recur());
 }

@@ -1,8 +1,8 @@
 //! The losses of the file source: files that are removed or replaced while their rows matter, lines that continue after
 //! they were read, and lines that a drain cannot read.
 //!
-//! A loss is named after its file and not after a position, because the job restarts from an earlier one. A replacement
-//! is named after the new file too, because the old one may be put back and replaced again.
+//! A removal or a replacement is named after its file and not after a position, because the job restarts from an earlier one.
+//! The file may be put back and changed again, so an acceptance holds only for a reader's first scan.
 
 use super::file::{SourcePath, stat_of};
 use super::position::FilePosition;
@@ -87,6 +87,8 @@ pub(super) struct FileLosses {
     accepted: BTreeSet<u64>,
     /// How many of them the current scan misses.
     scan_acceptances: usize,
+    /// How many scans have begun.
+    scans: u64,
 }
 
 impl FileLosses {
@@ -100,6 +102,7 @@ impl FileLosses {
             root: table.root.display().to_string(),
             accepted: BTreeSet::new(),
             scan_acceptances: 0,
+            scans: 0,
         };
         let is_directory = table.root.is_dir();
         for state in restored.iter().filter(|_| table.monitor.is_some()) {
@@ -126,7 +129,15 @@ impl FileLosses {
 
     fn loss(&self, split: &str, position: &FilePosition, new_version: u64, message: String) -> Loss {
         let occurrence = format!("{} {new_version:x}", self.occurrence(split, position));
-        Loss::new(CHANGED_FILES, &occurrence, message)
+        Loss::new(CHANGED_FILES, &occurrence, message).recurring()
+    }
+
+    /// A change that a later scan finds has happened after the acceptance.
+    fn block_at_change(&self, loss: &Loss) -> Result<(), ConnectorError> {
+        match self.scans {
+            ..=1 => self.warnings.block_unless_accepted(loss),
+            _ => Err(loss.to_error()),
+        }
     }
 
     fn occurrence(&self, split: &str, position: &FilePosition) -> String {
@@ -148,8 +159,9 @@ impl FileLosses {
             path.display(),
             position.line
         );
-        let loss = Loss::new(OPEN_LINES, &self.occurrence(split, position), message);
-        self.warnings.block_unless_accepted(&loss)
+        let occurrence = format!("{} {}", self.occurrence(split, position), position.offset);
+        self.warnings
+            .block_unless_accepted(&Loss::new(OPEN_LINES, &occurrence, message))
     }
 
     /// Blocks at the next file of a gone file's name. The loss is that of a replacement, which a restart from an earlier
@@ -166,7 +178,7 @@ impl FileLosses {
             path.display()
         );
         let loss = self.loss(split, position, new_version(path, position, false), message);
-        self.warnings.block_unless_accepted(&loss)
+        self.block_at_change(&loss)
     }
 
     /// Blocks at a file whose backup was read before it.
@@ -184,11 +196,12 @@ impl FileLosses {
             backup.display()
         );
         let loss = self.loss(split, position, new_version(path, position, false), message);
-        self.warnings.block_unless_accepted(&loss)
+        self.block_at_change(&loss)
     }
 
     /// A file that was put back before its loss was accepted covers no others.
     pub(super) fn begin_scan(&mut self, files: &FileListing) {
+        self.scans += 1;
         let is_missing = |object: &u64| files.values().all(|found| found.stat.object != *object);
         self.scan_acceptances = std::mem::take(&mut self.accepted)
             .into_iter()
@@ -218,8 +231,7 @@ impl FileLosses {
             "{message}. Accepting this also accepts the table's other files that are {covered} by then"
         );
         let version = new_version(path, position, matches!(change, FileChange::Edited));
-        self.warnings
-            .block_unless_accepted(&self.loss(split, position, version, message))
+        self.block_at_change(&self.loss(split, position, version, message))
     }
 }
 

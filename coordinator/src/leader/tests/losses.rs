@@ -68,6 +68,29 @@ fn each_loss_blocks_under_any_leader_and_strategy_until_it_is_accepted() {
 }
 
 #[test]
+fn a_recurring_loss_blocks_again_after_the_next_attempt_has_a_checkpoint() {
+    let mut harness = running(&[]);
+    let loss = LossId::of("kind", "a missing file").recurring();
+    let accept = Command::AcceptLoss { job: JOB, loss };
+    let await_checkpoint = |harness: &mut LeaderHarness| {
+        let completed = harness.job().checkpoint_stats.completed;
+        harness.until(40_000, "a checkpoint completes", |w| {
+            w.job().checkpoint_stats.completed > completed
+        });
+    };
+    for _ in 0..2 {
+        meet(&mut harness, loss);
+        assert_eq!(harness.apply(accept.clone()), Response::Done);
+        await_checkpoint(&mut harness);
+        assert!(harness.job().accepted_losses.is_empty());
+    }
+    // The acceptance for an update outlasts the checkpoints of the running attempt.
+    assert_eq!(harness.apply(accept), Response::Done);
+    await_checkpoint(&mut harness);
+    assert_eq!(harness.job().accepted_losses, [loss]);
+}
+
+#[test]
 fn a_loss_outranks_the_failure_that_was_reported_first() {
     let mut harness = running(&[]);
     fail_task(&mut harness, "a bad record".to_owned());

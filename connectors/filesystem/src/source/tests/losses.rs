@@ -56,6 +56,23 @@ fn one_acceptance_covers_the_files_of_one_removal_and_no_later_one() {
 }
 
 #[test]
+fn a_file_that_was_put_back_blocks_at_its_second_removal() {
+    let (dir, mut harness) = (backlog(), SourceHarness::new());
+    let source = source(dir.path(), &[WATCHED]);
+    let mut reader = harness.open(&source, (0, 1), &[]).unwrap();
+    let states = begin(&mut *reader);
+    let (path, hidden) = (dir.path().join("5.csv"), dir.path().join(".away"));
+    rename(&path, &hidden).unwrap();
+    let error = harness.next_error(&mut *reader);
+    assert!(LossId::named_in(&error.message).is_some_and(LossId::may_recur));
+    rename(&hidden, &path).unwrap();
+    harness.accept(&error);
+    let mut reader = harness.open(&source, (0, 1), &states).unwrap();
+    rename(&path, &hidden).unwrap();
+    assert_eq!(harness.next_error(&mut *reader).message, error.message);
+}
+
+#[test]
 fn an_acceptance_covers_other_replaced_files_only_if_its_message_says_so() {
     let (dir, mut harness) = (backlog(), SourceHarness::new());
     let source = source(dir.path(), &[WATCHED]);
