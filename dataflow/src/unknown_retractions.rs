@@ -72,8 +72,8 @@ impl JobGraph {
             "a retraction matches no row in the state, although the job reads all changes{tables}. The input repeats or misses \
              a change, as after a topic's retention, or a before image is incomplete, so the result would be \
              wrong.{earlier_update} Declare the source's \
-             PRIMARY KEY (in PostgreSQL, also set REPLICA IDENTITY FULL), and update the job with --reset-state. After an \
-             acceptance, the job ignores and counts all such retractions"
+             PRIMARY KEY (in PostgreSQL, also set REPLICA IDENTITY FULL), and update the job with --reset-state \
+             --allow-non-restored-state. After an acceptance, the job ignores and counts all such retractions"
         );
         Some(Loss::new(KIND, &tables, message))
     }
