@@ -168,9 +168,7 @@ impl TextFileReader {
                 _ => self.handle_missing(index, replacement)?,
             }
         }
-        for (index, found) in successors {
-            self.judge_successor(index, &found)?;
-        }
+        let comparisons = self.compare_successors(&successors)?;
         if !unread.is_empty() {
             let originals = self.originals();
             for index in unread {
@@ -180,7 +178,9 @@ impl TextFileReader {
                 }
             }
         }
-        self.add_new_files(free, &backed_up)
+        self.add_new_files(free, &backed_up)?;
+        self.limit_successors(&comparisons);
+        Ok(())
     }
 
     fn unfinished(&self) -> impl Iterator<Item = &FileSplit> {

@@ -8,6 +8,7 @@ use super::position::{FilePosition, FileSegment, PendingSegments};
 use super::segment_boundary::first_record;
 use super::segments::{file_of, id_of, stem_of};
 use super::stream::{TextStream, line_ends_of};
+use super::versions::Comparison;
 use super::writer::WriterState;
 use crate::io_error;
 use holdfast_dataflow::connector::{ConnectorError, SplitState};
@@ -44,8 +45,10 @@ pub(super) struct FileSplit {
     pub(super) waiting: Option<PendingSegments>,
     /// Monitored files: what the file looked like when it was last found, and found to be the same.
     pub(super) found: Option<FileStat>,
-    /// Monitored files that are gone: what the next file of that name looked like when it was last compared.
-    pub(super) successor: Option<FileStat>,
+    /// Monitored files that are gone: the last comparison with the next file of that name.
+    pub(super) successor: Option<Comparison>,
+    /// Monitored files: the last comparison with the gone files of its name, while it may still turn out to repeat one.
+    pub(super) comparison: Option<Comparison>,
     /// Monitored files: it may be the copy of one that is about to be emptied, and then it was read already.
     pub(super) is_copy: bool,
     /// Monitored files: another subtask reads it, or it was evicted.
@@ -96,6 +99,7 @@ impl FileSplit {
             waiting: None,
             found: None,
             successor: None,
+            comparison: None,
             is_copy: false,
             is_dropped: false,
             seen: None,
@@ -212,6 +216,23 @@ impl FileSplit {
         // late if the split were finished: event time waits for it, and no longer than this.
         let is_interrupted = std::mem::take(&mut self.is_interrupted);
         self.complete || is_interrupted || !may_have_last_line
+    }
+
+    /// Keeps the stream from the rows that may repeat a gone file, after [`Self::observe`]. `false` if nothing may be read.
+    pub(super) fn limit_to_compared(&mut self, stream: &mut TextStream, stat: FileStat) -> bool {
+        let Some(comparison) = self.comparison.filter(|_| !self.is_drained) else {
+            return true;
+        };
+        if stat != comparison.stat {
+            self.unchanged = false;
+            self.complete = false;
+        }
+        if !stream.is_plain() {
+            return self.complete;
+        }
+        stream.pause_at(comparison.stat.size);
+        let has_finished = self.complete && self.writer != WriterState::Open;
+        stat.object == comparison.stat.object && (has_finished || !comparison.is_undecided)
     }
 
     /// A drain declares the file complete, unless a process has it open for writing.

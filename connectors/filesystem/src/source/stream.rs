@@ -48,6 +48,8 @@ pub(super) struct TextStream {
     to_skip: u64,
     /// Where the text ends for this reader, if not with the file: at the beginning of a record.
     until: Option<u64>,
+    /// The size that the file seems to have, although it may have grown.
+    visible_bytes: Option<u64>,
     /// It is a log that may be truncated.
     may_shrink: bool,
     at_end: bool,
@@ -208,6 +210,7 @@ impl TextStream {
             offset: position.offset,
             to_skip,
             until: None,
+            visible_bytes: None,
             may_shrink: false,
             at_end: false,
         };
@@ -238,6 +241,11 @@ impl TextStream {
     /// Lets the text end at an offset.
     pub(super) fn end_at(&mut self, until: Option<u64>) {
         self.until = until;
+    }
+
+    /// Hides what follows an offset of a plain file, as if it was not written yet.
+    pub(super) fn pause_at(&mut self, offset: u64) {
+        self.visible_bytes = Some(offset);
     }
 
     /// All of the text will be read, up to where it ends for this reader. Call it before anything is read.
@@ -336,7 +344,7 @@ impl TextStream {
             true => LONG_LINE_STEP_BYTES.min(FILE_LINE_BYTES_MAX + 1 - shown),
             false => self.read_bytes.min(WINDOW_BYTES_MAX - shown),
         };
-        if let Some(until) = self.until {
+        if let Some(until) = self.until.or(self.visible_bytes) {
             let left = until.saturating_sub(self.offset + shown as u64);
             free_bytes = free_bytes.min(usize::try_from(left).unwrap_or(free_bytes));
         }

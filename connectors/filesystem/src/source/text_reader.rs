@@ -316,8 +316,10 @@ impl TextFileReader {
         }
         let (mut stream, stat) = opened?;
         let now_ms = self.scans.now_ms();
-        if !split.observe(&stream, stat, self.started_ms.unwrap_or(now_ms), now_ms, interval) {
-            if stream.is_plain() {
+        let has_text = split.observe(&stream, stat, self.started_ms.unwrap_or(now_ms), now_ms, interval);
+        let is_compared = split.limit_to_compared(&mut stream, stat);
+        if !has_text || !is_compared {
+            if stream.is_plain() && is_compared {
                 split.note_no_rows();
             }
             self.unqueue(index);

@@ -12,8 +12,21 @@ use super::table::{FileListing, ListedFile};
 use super::text_reader::TextFileReader;
 use holdfast_common::features::ROW_SAMPLES;
 use holdfast_dataflow::connector::ConnectorError;
+use std::collections::BTreeMap;
 
 const BACKUPS: &str = "backups of input files, which are not read";
+const UNDECIDED_FILES: &str =
+    "input files that wait for more rows or for their writer's end, because they may repeat a file";
+
+/// The comparison of a file with a gone file of its name. A scan compares rows before they are read, so a repetition blocks
+/// before its first row.
+#[derive(Debug, Clone, Copy)]
+pub(super) struct Comparison {
+    /// What the file looked like.
+    pub(super) stat: FileStat,
+    /// See [`SampleMatch::is_undecided`].
+    pub(super) is_undecided: bool,
+}
 
 /// The files of a listing that a backup in it is named after.
 pub(super) fn backed_up_files(files: &FileListing) -> FileListing {
@@ -101,9 +114,7 @@ impl TextFileReader {
                     .is_some_and(RowSample::awaits_successor)
                 && let Some(found) = files.get(&successor_name(split))
                 && found.is_wanted
-                && found.stat.size > 0
                 && !split.looks_like(found.stat)
-                && split.successor != Some(found.stat)
             {
                 successors.push((index, found.clone()));
             }
@@ -111,9 +122,42 @@ impl TextFileReader {
         successors
     }
 
+    /// Compares the [`Self::successors`]. Returns the comparisons that go on, by the successors' names.
+    pub(super) fn compare_successors(
+        &mut self,
+        successors: &[(usize, ListedFile)],
+    ) -> Result<BTreeMap<String, Comparison>, ConnectorError> {
+        let mut comparisons = BTreeMap::<String, Comparison>::new();
+        for (index, found) in successors {
+            if let Some(comparison) = self.compare_successor(*index, found)? {
+                let name = successor_name(&self.splits[*index]);
+                comparisons.entry(name).or_insert(comparison).is_undecided |= comparison.is_undecided;
+            }
+        }
+        Ok(comparisons)
+    }
+
+    /// Lets the splits read only what was compared.
+    pub(super) fn limit_successors(&mut self, comparisons: &BTreeMap<String, Comparison>) {
+        let mut undecided = Vec::new();
+        for split in self.splits.iter_mut().filter(|split| !split.finished) {
+            split.comparison = comparisons.get(split.name()).copied();
+            if split.comparison.is_some_and(|comparison| comparison.is_undecided) {
+                undecided.push(&split.path);
+            }
+        }
+        let example = || undecided[0].display().to_string();
+        let warnings = &self.context.warnings;
+        warnings.set(UNDECIDED_FILES, undecided.len() as u64, example);
+    }
+
     /// Blocks if the next file of a gone file's name repeats its rows, or the original of a backup that was read. That file may
-    /// still grow, so it is compared after each change until its rows decide.
-    pub(super) fn judge_successor(&mut self, index: usize, found: &ListedFile) -> Result<(), ConnectorError> {
+    /// still grow, so it is compared after each change. `None` once its rows have decided.
+    fn compare_successor(
+        &mut self,
+        index: usize,
+        found: &ListedFile,
+    ) -> Result<Option<Comparison>, ConnectorError> {
         let split = &self.splits[index];
         let position = &split.position;
         let is_original = original_of_backup(split.name()).is_some() && *found.path != *split.path;
@@ -123,8 +167,17 @@ impl TextFileReader {
             && split.found != Some(found.stat);
         let sample = position.sample.as_ref();
         let Some(sample) = sample.filter(|sample| has_successor && sample.awaits_successor()) else {
-            return Ok(());
+            return Ok(None);
         };
+        if found.stat.size == 0 {
+            return Ok(Some(Comparison {
+                stat: found.stat,
+                is_undecided: false,
+            }));
+        }
+        if split.successor.is_some_and(|last| last.stat == found.stat) {
+            return Ok(split.successor);
+        }
         let rows = self.find_sample(&found.path, sample)?;
         let is_repetition = rows.is_version
             && match is_original {
@@ -138,15 +191,18 @@ impl TextFileReader {
             self.losses.block_at_successor(&split.id, &found.path, position)?;
         }
         // Otherwise each file of a name that is used again and again would be compared with all earlier ones.
-        let is_another = |last: FileStat| last.object != found.stat.object || last.size >= found.stat.size;
+        let is_another =
+            |last: Comparison| last.stat.object != found.stat.object || last.stat.size >= found.stat.size;
         let is_later_file = rows.is_conclusive && split.successor.is_some_and(is_another);
         let is_searched = found.stat.size > SEARCHED_BYTES as u64;
+        let is_judged = is_repetition || is_later_file || is_searched;
         let split = &mut self.splits[index];
-        split.successor = Some(found.stat);
-        split
-            .position
-            .set_successor_judged(is_repetition || is_later_file || is_searched);
-        Ok(())
+        split.successor = Some(Comparison {
+            stat: found.stat,
+            is_undecided: rows.is_undecided,
+        });
+        split.position.set_successor_judged(is_judged);
+        Ok(split.successor.filter(|_| !is_judged))
     }
 
     /// Whether a new file has the name of a backup, and the rows of the file that it is named after. `originals` are the

@@ -5,7 +5,9 @@ use super::harness::{SourceHarness, append, drain, source};
 use crate::source::FileSource;
 use arrow::datatypes::DataType;
 use holdfast_base::testing::test_table;
-use holdfast_dataflow::connector::{ConnectorError, ConnectorErrorKind, SourceReader, SplitState};
+use holdfast_dataflow::connector::{
+    ConnectorError, ConnectorErrorKind, SourcePoll, SourceReader, SplitState,
+};
 use std::fs::{File, copy, rename, write};
 use std::ops::Range;
 use std::path::Path;
@@ -60,8 +62,16 @@ fn rows(ids: Range<i64>) -> String {
 }
 
 fn read(harness: &SourceHarness, reader: &mut dyn SourceReader) -> Result<Vec<i64>, ConnectorError> {
+    read_for(4, harness, reader)
+}
+
+fn read_for(
+    seconds: u32,
+    harness: &SourceHarness,
+    reader: &mut dyn SourceReader,
+) -> Result<Vec<i64>, ConnectorError> {
     let mut ids = Vec::new();
-    for _ in 0..4 {
+    for _ in 0..seconds {
         harness.pass_ms(1_000);
         ids.extend(drain(reader, 3)?.0);
     }
@@ -87,7 +97,7 @@ fn outcome(format: &str, old: &str, save: Save, new: &str) -> Option<Vec<i64>> {
     let states = reader.snapshot().unwrap();
     save.apply(&path, new);
     let [running, restarted] = [Ok(reader), harness.open(&source, (0, 1), &states)].map(|reader| {
-        let result = reader.and_then(|mut reader| read(&harness, &mut *reader));
+        let result = reader.and_then(|mut reader| read_for(70, &harness, &mut *reader));
         result
             .inspect_err(|error| assert_eq!(error.kind, ConnectorErrorKind::Loss, "{error}"))
             .ok()
@@ -302,6 +312,59 @@ fn a_slow_export_with_new_rows_on_top_blocks() {
 }
 
 #[test]
+fn a_rewrite_row_by_row_blocks_before_its_first_repeated_row() {
+    for (on_top, is_kept_open) in [(0, false), (0, true), (7, false), (7, true)] {
+        let (dir, harness, mut reader) = after_reading("a.csv", &rows(0..20));
+        let path = dir.path().join("a.csv");
+        let _writer = Some(File::create(&path).unwrap()).filter(|_| is_kept_open);
+        let pause_seconds = match is_kept_open && cfg!(target_os = "linux") {
+            true => 100,
+            false => 30,
+        };
+        assert_eq!(read(&harness, &mut *reader).unwrap(), [0; 0]);
+        append(&path, &rows(50..50 + on_top));
+        assert_eq!(
+            read(&harness, &mut *reader).unwrap(),
+            Vec::from_iter(50..50 + on_top)
+        );
+        for id in 0..2 {
+            append(&path, &rows(id..id + 1));
+            assert_eq!(read_for(pause_seconds, &harness, &mut *reader).unwrap(), [0; 0]);
+        }
+        assert!(
+            harness.warnings.list()[0]
+                .to_string()
+                .contains("may repeat a file: 1")
+        );
+        append(&path, &rows(2..4));
+        assert_eq!(harness.next_error(&mut *reader).kind, ConnectorErrorKind::Loss);
+    }
+}
+
+#[test]
+fn rows_that_are_written_after_a_scan_are_compared_before_they_are_read() {
+    let (dir, harness, mut reader) = after_reading("a.csv", &rows(0..20));
+    let path = dir.path().join("a.csv");
+    write(&path, rows(50..60)).unwrap();
+    harness.pass_ms(1_000);
+    while !matches!(reader.poll(1).unwrap(), SourcePoll::Batch(_)) {}
+    append(&path, &rows(0..500));
+    assert_eq!(drain(&mut *reader, 100).unwrap().0, Vec::from_iter(51..60));
+    assert_eq!(harness.next_error(&mut *reader).kind, ConnectorErrorKind::Loss);
+}
+
+#[test]
+fn an_open_log_with_a_banner_of_its_predecessor_is_read_once_other_rows_follow() {
+    let (dir, harness, mut reader) = after_reading("a.log", &rows(0..20));
+    let path = dir.path().join("a.log");
+    let _writer = File::create(&path).unwrap();
+    append(&path, &(rows(0..1) + &rows(50..54)));
+    assert_eq!(read(&harness, &mut *reader).unwrap(), [0; 0]);
+    append(&path, &rows(54..55));
+    assert_eq!(read(&harness, &mut *reader).unwrap(), [0, 50, 51, 52, 53, 54]);
+}
+
+#[test]
 fn a_removed_file_of_one_row_that_comes_again_blocks() {
     let (dir, harness, mut reader) = after_reading("a.csv", "1,x\n");
     let path = dir.path().join("a.csv");
@@ -330,6 +393,23 @@ fn an_acceptance_covers_no_later_replacement() {
         .unwrap();
     assert_eq!(read(&harness, &mut *reader).unwrap(), [0; 0]);
     Save::AfterRename(".bak").apply(&path, &edited);
+    assert_eq!(harness.next_error(&mut *reader).kind, ConnectorErrorKind::Loss);
+}
+
+#[test]
+fn an_acceptance_covers_no_second_overwrite_in_place() {
+    let (dir, mut harness, mut reader) = after_reading("a.csv", &rows(0..20));
+    let (path, states) = (dir.path().join("a.csv"), reader.snapshot().unwrap());
+    let edited = format!("0,longer\n{}", rows(1..20));
+    write(&path, &edited).unwrap();
+    let error = harness.next_error(&mut *reader);
+    write(&path, rows(0..20)).unwrap();
+    harness.accept(&error);
+    let mut reader = harness
+        .open(&source(dir.path(), &[WATCHED]), (0, 1), &states)
+        .unwrap();
+    assert_eq!(read(&harness, &mut *reader).unwrap(), [0; 0]);
+    write(&path, &edited).unwrap();
     assert_eq!(harness.next_error(&mut *reader).kind, ConnectorErrorKind::Loss);
 }
 
