@@ -29,8 +29,6 @@ pub(super) struct SampleMatch {
     pub repeated: usize,
     /// The file has so many further rows that appended ones cannot make it a version with its rows in their old places.
     pub is_conclusive: bool,
-    /// So few rows follow a row of the sample that the next ones may make the file a version.
-    pub is_undecided: bool,
 }
 
 impl RowSample {
@@ -52,22 +50,16 @@ impl RowSample {
         let mut missing = self.hashes.clone();
         let mut has_other_rows = false;
         let mut rows = 0;
-        let mut last_repeated_row = None;
         for hash in row_hashes(text, is_json) {
             rows += 1;
             has_other_rows |= !self.hashes.contains(&hash);
-            if let Some(place) = missing.iter().position(|sampled| *sampled == hash) {
-                missing.swap_remove(place);
-                last_repeated_row = Some(rows);
-            }
+            missing.retain(|sampled| *sampled != hash);
         }
         let repeated = self.hashes.len() - missing.len();
         SampleMatch {
             is_version: repeated >= missing.len().max(1) || (repeated > 2 && !has_other_rows),
             repeated,
             is_conclusive: rows - repeated > self.hashes.len() / 2,
-            is_undecided: !missing.is_empty()
-                && last_repeated_row.is_some_and(|row| rows - row <= self.hashes.len() / 2),
         }
     }
 

@@ -173,7 +173,7 @@ fn any_number(json: &[u8], begin: usize, negative: bool) -> Result<NumberToken, 
     }
     // "-0" is less than 0 as a DOUBLE.
     let is_plain = length <= 18 && !(negative && value == 0);
-    let whole = is_plain.then_some(if negative { -value } else { value });
+    let whole = is_plain.then_some(if negative { value.wrapping_neg() } else { value });
     Ok(NumberToken { end, whole })
 }
 
@@ -360,4 +360,13 @@ pub(crate) fn unescape(raw: &[u8], out: &mut Vec<u8>) -> u64 {
     }
     out.extend_from_slice(&raw[at..]);
     lone_surrogates
+}
+
+#[cfg(test)]
+mod tests {
+    #[test]
+    fn the_least_bigint_is_left_to_the_slow_path() {
+        let token = super::number(b"-9223372036854775808}", 0).ok();
+        assert_eq!(token.map(|token| (token.end, token.whole)), Some((20, None)));
+    }
 }

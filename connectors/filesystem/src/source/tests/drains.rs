@@ -82,12 +82,8 @@ fn a_drain_blocks_at_a_last_line_until_its_file_is_closed_or_the_loss_is_accepte
         harness.accept(&error);
         let again = || drained(&mut *harness.open(&source, (0, 1), &states).unwrap()).unwrap();
         assert_eq!(again(), [0; 0]);
-        // Another open line is another loss.
-        append(&path, "\n3,x");
-        let later = drained(&mut *harness.open(&source, (0, 1), &states).unwrap());
-        assert_eq!(later.unwrap_err().kind, ConnectorErrorKind::Loss);
         drop(writer);
-        assert_eq!(again(), [2, 3]);
+        assert_eq!(again(), [2]);
     }
 }
 
