@@ -434,8 +434,9 @@ fn update_permanent_error(job: &mut Job, failure: &JobFailure, cause: FailureCau
             return since_ms.is_some();
         }
         // The acceptance may have overtaken the failure.
-        FailureCause::Loss(id) if job.accepted_losses.contains(&id) => {}
+        FailureCause::Loss(id) if job.accepted_losses.contains(&id) && !id.may_recur() => {}
         FailureCause::Loss(id) => {
+            job.accepted_losses.retain(|accepted| *accepted != id);
             let failure = failure.clone();
             job.blocked.set(BlockReason::Loss(BlockingLoss { id, failure }));
         }

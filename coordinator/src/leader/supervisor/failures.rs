@@ -105,9 +105,10 @@ impl DetectedFailure {
         Self::of(DetectedCause::Exempt { delay_ms: 0 }, message)
     }
 
-    /// The failure as a loss, if its message names one that the job has not accepted.
+    /// The failure as a loss, if its message names one that the job has not accepted, or one that has recurred.
     pub(super) fn with_loss(mut self, job: &Job, feature_level: u32) -> Self {
-        let loss = LossId::named_in(&self.message).filter(|id| !job.accepted_losses.contains(id));
+        let loss =
+            LossId::named_in(&self.message).filter(|id| id.may_recur() || !job.accepted_losses.contains(id));
         match loss.filter(|_| matches!(self.cause, DetectedCause::Transient | DetectedCause::Permanent)) {
             Some(id) if feature_level >= features::LOSSES => self.cause = DetectedCause::Loss(id),
             Some(_) => self.cause = DetectedCause::Permanent,

@@ -84,6 +84,14 @@ fn a_recurring_loss_blocks_again_after_the_next_attempt_has_a_checkpoint() {
         await_checkpoint(&mut harness);
         assert!(harness.job().accepted_losses.is_empty());
     }
+    // So it does before that checkpoint.
+    for _ in 0..2 {
+        meet(&mut harness, loss);
+        assert!(harness.job().accepted_losses.is_empty());
+        assert_eq!(harness.apply(accept.clone()), Response::Done);
+        harness.until(1000, "the job resumes", |w| w.status() == JobStatus::Running);
+    }
+    await_checkpoint(&mut harness);
     // The acceptance for an update outlasts the checkpoints of the running attempt.
     assert_eq!(harness.apply(accept), Response::Done);
     await_checkpoint(&mut harness);
