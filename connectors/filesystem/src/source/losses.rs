@@ -159,9 +159,9 @@ impl FileLosses {
             path.display(),
             position.line
         );
-        let occurrence = format!("{} {}", self.occurrence(split, position), position.offset);
-        self.warnings
-            .block_unless_accepted(&Loss::new(OPEN_LINES, &occurrence, message))
+        // A writer that goes on has another open line at each try, and the job ends with the first drain that passes one.
+        let loss = Loss::new(OPEN_LINES, &self.occurrence(split, position), message);
+        self.warnings.block_unless_accepted(&loss)
     }
 
     /// Blocks at the next file of a gone file's name. The loss is that of a replacement, which a restart from an earlier

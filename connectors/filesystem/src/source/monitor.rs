@@ -168,7 +168,7 @@ impl TextFileReader {
                 _ => self.handle_missing(index, replacement)?,
             }
         }
-        let comparisons = self.compare_successors(&successors)?;
+        let undecided = self.compare_successors(&successors)?;
         if !unread.is_empty() {
             let originals = self.originals();
             for index in unread {
@@ -179,7 +179,9 @@ impl TextFileReader {
             }
         }
         self.add_new_files(free, &backed_up)?;
-        self.limit_successors(&comparisons);
+        for split in self.splits.iter_mut().filter(|split| !split.finished) {
+            split.compared = undecided.get(split.name()).copied();
+        }
         Ok(())
     }
 
@@ -491,14 +493,6 @@ impl TextFileReader {
         // A position of release 0.5.0 has no sample.
         let has_same_row =
             position.sample.is_none() && begins_alike && new_line.is_some_and(|line| !line.is_header);
-        if is_coded && begins_alike {
-            return Err(ConnectorError::data(format!(
-                "file '{}' was changed after it had been read to its end ({} bytes): files that are compressed or in UTF-16 must \
-                 be complete when they appear",
-                split.path.display(),
-                position.size,
-            )));
-        }
         let has_content = replacement.is_some_and(|stat| stat.size > 0);
         let has_rest = !split.finished && (is_coded || !position.has_read_all());
         let mut is_accepted = false;

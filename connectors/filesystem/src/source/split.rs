@@ -47,8 +47,8 @@ pub(super) struct FileSplit {
     pub(super) found: Option<FileStat>,
     /// Monitored files that are gone: the last comparison with the next file of that name.
     pub(super) successor: Option<Comparison>,
-    /// Monitored files: the last comparison with the gone files of its name, while it may still turn out to repeat one.
-    pub(super) comparison: Option<Comparison>,
+    /// Monitored files: what a scan has last compared with the gone files of its name, while it may still repeat one.
+    pub(super) compared: Option<FileStat>,
     /// Monitored files: it may be the copy of one that is about to be emptied, and then it was read already.
     pub(super) is_copy: bool,
     /// Monitored files: another subtask reads it, or it was evicted.
@@ -99,7 +99,7 @@ impl FileSplit {
             waiting: None,
             found: None,
             successor: None,
-            comparison: None,
+            compared: None,
             is_copy: false,
             is_dropped: false,
             seen: None,
@@ -218,21 +218,20 @@ impl FileSplit {
         self.complete || is_interrupted || !may_have_last_line
     }
 
-    /// Keeps the stream from the rows that may repeat a gone file, after [`Self::observe`]. `false` if nothing may be read.
+    /// Leaves what was written since the last comparison to the next scan, after [`Self::observe`]. `false` if that is all.
     pub(super) fn limit_to_compared(&mut self, stream: &mut TextStream, stat: FileStat) -> bool {
-        let Some(comparison) = self.comparison.filter(|_| !self.is_drained) else {
+        let Some(compared) = self.compared.filter(|_| !self.is_drained) else {
             return true;
         };
-        if stat != comparison.stat {
-            self.unchanged = false;
-            self.complete = false;
+        if stream.is_plain() {
+            stream.pause_at(compared.size);
         }
-        if !stream.is_plain() {
-            return self.complete;
+        if stat == compared {
+            return true;
         }
-        stream.pause_at(comparison.stat.size);
-        let has_finished = self.complete && self.writer != WriterState::Open;
-        stat.object == comparison.stat.object && (has_finished || !comparison.is_undecided)
+        self.unchanged = false;
+        self.complete = false;
+        stream.is_plain() && stat.object == compared.object
     }
 
     /// A drain declares the file complete, unless a process has it open for writing.

@@ -352,9 +352,11 @@ impl TextFileReader {
         stream.set_line_ends(split.line_ends);
         stream.allow_shrinking();
         stream.read_ahead();
+        // A file that was replaced before its first read may be another subtask's now.
+        let is_known = split.position.offset > 0 || split.last_seen() == Some(stat);
         (split.position.size, split.position.mtime_ns) = (stat.size, stat.mtime_ns);
         split.position.identity = Some(FileIdentity {
-            first_line: split.position.first_line().unwrap_or(0),
+            first_line: split.position.first_line().filter(|_| is_known).unwrap_or(0),
             object: stat.object,
         });
         self.open.insert(index, stream);

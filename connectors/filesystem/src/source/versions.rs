@@ -15,17 +15,22 @@ use holdfast_dataflow::connector::ConnectorError;
 use std::collections::BTreeMap;
 
 const BACKUPS: &str = "backups of input files, which are not read";
-const UNDECIDED_FILES: &str =
-    "input files that wait for more rows or for their writer's end, because they may repeat a file";
 
-/// The comparison of a file with a gone file of its name. A scan compares rows before they are read, so a repetition blocks
-/// before its first row.
+/// The comparison of a file with a gone file of its name.
 #[derive(Debug, Clone, Copy)]
 pub(super) struct Comparison {
-    /// What the file looked like.
-    pub(super) stat: FileStat,
-    /// See [`SampleMatch::is_undecided`].
-    pub(super) is_undecided: bool,
+    stat: FileStat,
+    /// The length and the checksum of the compared rows.
+    rows: (usize, u32),
+}
+
+impl Comparison {
+    /// Whether `rows` are those of the compared file, which may have grown, or have been touched or written again.
+    fn is_continued_by(&self, rows: &[u8]) -> bool {
+        let (bytes, checksum) = self.rows;
+        rows.get(..bytes)
+            .is_some_and(|start| crc32c::crc32c(start) == checksum)
+    }
 }
 
 /// The files of a listing that a backup in it is named after.
@@ -122,42 +127,24 @@ impl TextFileReader {
         successors
     }
 
-    /// Compares the [`Self::successors`]. Returns the comparisons that go on, by the successors' names.
+    /// Compares the [`Self::successors`]. Returns those whose rows have not decided yet, by name. Their splits must read no more
+    /// than was compared, so that a repetition blocks before the rows that show it.
     pub(super) fn compare_successors(
         &mut self,
         successors: &[(usize, ListedFile)],
-    ) -> Result<BTreeMap<String, Comparison>, ConnectorError> {
-        let mut comparisons = BTreeMap::<String, Comparison>::new();
+    ) -> Result<BTreeMap<String, FileStat>, ConnectorError> {
+        let mut undecided = BTreeMap::new();
         for (index, found) in successors {
-            if let Some(comparison) = self.compare_successor(*index, found)? {
-                let name = successor_name(&self.splits[*index]);
-                comparisons.entry(name).or_insert(comparison).is_undecided |= comparison.is_undecided;
+            if self.compare_successor(*index, found)? {
+                undecided.insert(successor_name(&self.splits[*index]), found.stat);
             }
         }
-        Ok(comparisons)
-    }
-
-    /// Lets the splits read only what was compared.
-    pub(super) fn limit_successors(&mut self, comparisons: &BTreeMap<String, Comparison>) {
-        let mut undecided = Vec::new();
-        for split in self.splits.iter_mut().filter(|split| !split.finished) {
-            split.comparison = comparisons.get(split.name()).copied();
-            if split.comparison.is_some_and(|comparison| comparison.is_undecided) {
-                undecided.push(&split.path);
-            }
-        }
-        let example = || undecided[0].display().to_string();
-        let warnings = &self.context.warnings;
-        warnings.set(UNDECIDED_FILES, undecided.len() as u64, example);
+        Ok(undecided)
     }
 
     /// Blocks if the next file of a gone file's name repeats its rows, or the original of a backup that was read. That file may
-    /// still grow, so it is compared after each change. `None` once its rows have decided.
-    fn compare_successor(
-        &mut self,
-        index: usize,
-        found: &ListedFile,
-    ) -> Result<Option<Comparison>, ConnectorError> {
+    /// still grow. Returns whether it is compared again after its next change.
+    fn compare_successor(&mut self, index: usize, found: &ListedFile) -> Result<bool, ConnectorError> {
         let split = &self.splits[index];
         let position = &split.position;
         let is_original = original_of_backup(split.name()).is_some() && *found.path != *split.path;
@@ -167,18 +154,13 @@ impl TextFileReader {
             && split.found != Some(found.stat);
         let sample = position.sample.as_ref();
         let Some(sample) = sample.filter(|sample| has_successor && sample.awaits_successor()) else {
-            return Ok(None);
+            return Ok(false);
         };
-        if found.stat.size == 0 {
-            return Ok(Some(Comparison {
-                stat: found.stat,
-                is_undecided: false,
-            }));
+        if found.stat.size == 0 || split.successor.is_some_and(|last| last.stat == found.stat) {
+            return Ok(true);
         }
-        if split.successor.is_some_and(|last| last.stat == found.stat) {
-            return Ok(split.successor);
-        }
-        let rows = self.find_sample(&found.path, sample)?;
+        let text = first_rows(&found.path, &*self.format, &*self.decoder)?;
+        let rows = sample.find_in(&text, self.format.has_delimited_records());
         let is_repetition = rows.is_version
             && match is_original {
                 true => self.is_half_in(&split.path, &found.path)?,
@@ -191,18 +173,17 @@ impl TextFileReader {
             self.losses.block_at_successor(&split.id, &found.path, position)?;
         }
         // Otherwise each file of a name that is used again and again would be compared with all earlier ones.
-        let is_another =
-            |last: Comparison| last.stat.object != found.stat.object || last.stat.size >= found.stat.size;
-        let is_later_file = rows.is_conclusive && split.successor.is_some_and(is_another);
+        let is_later_file =
+            rows.is_conclusive && split.successor.is_some_and(|last| !last.is_continued_by(&text));
         let is_searched = found.stat.size > SEARCHED_BYTES as u64;
         let is_judged = is_repetition || is_later_file || is_searched;
         let split = &mut self.splits[index];
         split.successor = Some(Comparison {
             stat: found.stat,
-            is_undecided: rows.is_undecided,
+            rows: (text.len(), crc32c::crc32c(&text)),
         });
         split.position.set_successor_judged(is_judged);
-        Ok(split.successor.filter(|_| !is_judged))
+        Ok(!is_judged)
     }
 
     /// Whether a new file has the name of a backup, and the rows of the file that it is named after. `originals` are the

@@ -372,8 +372,12 @@ fn a_watched_compressed_file_may_arrive_slowly_and_must_not_grow() {
     // It was not complete, or members are appended: the rows that are known would come again.
     write_gz(&path, "1,x\n2,x\n3,x\n");
     harness.pass_ms(1_000);
-    let error = drain(&mut *reader, 10).unwrap_err().to_string();
-    assert!(error.contains("must be complete when they appear"), "{error}");
+    let error = drain(&mut *reader, 10).unwrap_err();
+    assert_eq!(error.kind, holdfast_dataflow::connector::ConnectorErrorKind::Loss);
+    assert!(
+        error.message.contains("was replaced after it had been read"),
+        "{error}"
+    );
 }
 
 #[test]

@@ -62,16 +62,8 @@ fn rows(ids: Range<i64>) -> String {
 }
 
 fn read(harness: &SourceHarness, reader: &mut dyn SourceReader) -> Result<Vec<i64>, ConnectorError> {
-    read_for(4, harness, reader)
-}
-
-fn read_for(
-    seconds: u32,
-    harness: &SourceHarness,
-    reader: &mut dyn SourceReader,
-) -> Result<Vec<i64>, ConnectorError> {
     let mut ids = Vec::new();
-    for _ in 0..seconds {
+    for _ in 0..4 {
         harness.pass_ms(1_000);
         ids.extend(drain(reader, 3)?.0);
     }
@@ -97,7 +89,7 @@ fn outcome(format: &str, old: &str, save: Save, new: &str) -> Option<Vec<i64>> {
     let states = reader.snapshot().unwrap();
     save.apply(&path, new);
     let [running, restarted] = [Ok(reader), harness.open(&source, (0, 1), &states)].map(|reader| {
-        let result = reader.and_then(|mut reader| read_for(70, &harness, &mut *reader));
+        let result = reader.and_then(|mut reader| read(&harness, &mut *reader));
         result
             .inspect_err(|error| assert_eq!(error.kind, ConnectorErrorKind::Loss, "{error}"))
             .ok()
@@ -312,32 +304,40 @@ fn a_slow_export_with_new_rows_on_top_blocks() {
 }
 
 #[test]
-fn a_rewrite_row_by_row_blocks_before_its_first_repeated_row() {
-    for (on_top, is_kept_open) in [(0, false), (0, true), (7, false), (7, true)] {
-        let (dir, harness, mut reader) = after_reading("a.csv", &rows(0..20));
-        let path = dir.path().join("a.csv");
-        let _writer = Some(File::create(&path).unwrap()).filter(|_| is_kept_open);
-        let pause_seconds = match is_kept_open && cfg!(target_os = "linux") {
-            true => 100,
-            false => 30,
-        };
-        assert_eq!(read(&harness, &mut *reader).unwrap(), [0; 0]);
-        append(&path, &rows(50..50 + on_top));
+fn a_touch_does_not_end_the_comparison_of_a_slow_export() {
+    let (dir, harness, mut reader) = after_reading("a.csv", &rows(0..20));
+    let path = dir.path().join("a.csv");
+    write(&path, rows(50..60)).unwrap();
+    assert_eq!(read(&harness, &mut *reader).unwrap(), Vec::from_iter(50..60));
+    File::open(&path).unwrap().set_modified(UNIX_EPOCH).unwrap();
+    assert_eq!(read(&harness, &mut *reader).unwrap(), [0; 0]);
+    append(&path, &rows(0..20));
+    assert_eq!(harness.next_error(&mut *reader).kind, ConnectorErrorKind::Loss);
+}
+
+#[test]
+fn batches_of_one_name_with_a_recurring_row_are_all_read() {
+    let (dir, harness, mut reader) = after_reading("a.csv", &rows(0..4));
+    for first in [10, 20, 30] {
+        write(dir.path().join("a.csv"), rows(0..1) + &rows(first..first + 3)).unwrap();
         assert_eq!(
             read(&harness, &mut *reader).unwrap(),
-            Vec::from_iter(50..50 + on_top)
+            [0, first, first + 1, first + 2]
         );
-        for id in 0..2 {
-            append(&path, &rows(id..id + 1));
-            assert_eq!(read_for(pause_seconds, &harness, &mut *reader).unwrap(), [0; 0]);
-        }
-        assert!(
-            harness.warnings.list()[0]
-                .to_string()
-                .contains("may repeat a file: 1")
-        );
-        append(&path, &rows(2..4));
-        assert_eq!(harness.next_error(&mut *reader).kind, ConnectorErrorKind::Loss);
+    }
+}
+
+#[test]
+fn a_file_that_is_replaced_before_its_first_read_is_read_by_one_subtask() {
+    for first in 1..10 {
+        let (dir, harness) = (TempDir::new().unwrap(), SourceHarness::new());
+        let path = dir.path().join("a.csv");
+        append(&path, &rows(0..1));
+        let source = source(dir.path(), &[WATCHED]);
+        let readers = [0, 1, 2].map(|subtask| harness.open(&source, (subtask, 3), &[]).unwrap());
+        write(&path, rows(first..first + 2)).unwrap();
+        let read = readers.map(|mut reader| read(&harness, &mut *reader).unwrap());
+        assert_eq!(read.concat(), [first, first + 1]);
     }
 }
 
@@ -351,17 +351,6 @@ fn rows_that_are_written_after_a_scan_are_compared_before_they_are_read() {
     append(&path, &rows(0..500));
     assert_eq!(drain(&mut *reader, 100).unwrap().0, Vec::from_iter(51..60));
     assert_eq!(harness.next_error(&mut *reader).kind, ConnectorErrorKind::Loss);
-}
-
-#[test]
-fn an_open_log_with_a_banner_of_its_predecessor_is_read_once_other_rows_follow() {
-    let (dir, harness, mut reader) = after_reading("a.log", &rows(0..20));
-    let path = dir.path().join("a.log");
-    let _writer = File::create(&path).unwrap();
-    append(&path, &(rows(0..1) + &rows(50..54)));
-    assert_eq!(read(&harness, &mut *reader).unwrap(), [0; 0]);
-    append(&path, &rows(54..55));
-    assert_eq!(read(&harness, &mut *reader).unwrap(), [0, 50, 51, 52, 53, 54]);
 }
 
 #[test]
