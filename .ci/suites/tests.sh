@@ -20,12 +20,22 @@ ordinary_tests() {
     cat "$results/others.log"
 }
 
+other_users() {
+    if [ "$(id -u)" = 0 ]; then
+        step "tests: other users of the machine" ignored_e2e closed::
+    else
+        skip "tests: other users of the machine" "it needs root"
+    fi
+}
+
 slice() {
     ordinary_tests
+    other_users
     step "tests: a faulty worker or coordinator" e2e_in_turns 5 "${of_faulty_members[@]}"
 }
 
 soak() {
     CRASH_MATRIX_WHOLE=1 ordinary_tests
+    other_users
     step "tests: faulty workers and coordinators" ignored_e2e "${of_faulty_members[@]}"
 }

@@ -24,10 +24,19 @@
 
 use crate::{AttemptId, CheckpointId, ClusterId, JobId, VertexId};
 
+/// The last part of a [`mark`].
+pub const MARK_FILE: &str = "mark";
+/// The content of a [`mark`], for an administrator who finds it.
+pub const MARK_TEXT: &str =
+    "The checkpoints of a Holdfast cluster lie here. Without this file it does not use them.\n";
+/// The file that marks a coordinator's data directory in the same way, and its first bytes.
+pub const IDENTITY_FILE: &str = "identity";
+pub const IDENTITY_MAGIC: &[u8; 8] = b"HFIDENT\0";
+
 /// The object that is there if a storage is a cluster's own.
 #[must_use]
 pub fn mark(cluster: ClusterId) -> String {
-    format!("{cluster}/mark")
+    format!("{cluster}/{MARK_FILE}")
 }
 
 /// The directory in which a leader tests a storage before it marks it.
@@ -40,7 +49,7 @@ pub fn check_prefix(cluster: ClusterId) -> String {
 #[must_use]
 pub fn mark_beside(path: &str) -> Option<String> {
     let (cluster, _) = path.split_once('/')?;
-    Some(format!("{cluster}/mark"))
+    Some(format!("{cluster}/{MARK_FILE}"))
 }
 
 /// The address of a coordinator's host. It is stored under the cluster's configured name, since a new worker knows no other.

@@ -183,6 +183,7 @@ impl<'a> Reference<'a> {
 }
 
 fn read_file(path: &str) -> std::io::Result<String> {
+    holdfast_runtime::security::cluster_files::check(path.as_ref()).map_err(std::io::Error::other)?;
     // Opening a pipe would wait for ever.
     let about = std::fs::metadata(path)?;
     if !about.is_file() || about.len() > FILE_BYTES_MAX {

@@ -138,16 +138,7 @@ impl BindAddress {
             })
         })?;
         let host = self.address.rsplit_once(':').map_or("", |(host, _)| host);
-        if !is_loopback(host) && socket.ip().is_loopback() {
-            // As `127.0.1.1 node1` in /etc/hosts has it.
-            tracing::warn!(
-                address = self.address,
-                at = %socket,
-                "this name resolves to a loopback address here, which other machines cannot reach; set '{}' \
-                 to 0.0.0.0",
-                self.host_key
-            );
-        }
+        holdfast_runtime::warn_if_loopback(host, socket.ip(), self.host_key);
         listener.set_nonblocking(true).map_err(broken)?;
         Ok(listener)
     }

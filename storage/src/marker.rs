@@ -6,12 +6,15 @@
 
 use crate::{SnapshotStore, StorageError};
 use bytes::Bytes;
+use holdfast_common::limits::STORAGE_DEADLINE;
 use holdfast_common::location::StoreKind;
 use holdfast_common::{ClusterId, layout};
+use holdfast_runtime::security;
+use std::os::unix::fs::MetadataExt as _;
 
-/// The content of the marker, for an administrator who finds it.
-const TEXT: &str =
-    "The checkpoints of a Holdfast cluster lie here. Without this file it does not use them.\n";
+/// The permission bits of the users who are neither a directory's owner nor in its group.
+const OTHERS: u32 = 0o007;
+const OTHERS_WRITE: u32 = 0o002;
 
 /// A cluster that already uses the store only gets a warning, so that its jobs go on.
 fn warn_unsafe(reason: &str) {
@@ -39,7 +42,10 @@ impl SnapshotStore {
         match self.read_unchecked(&mark, 0).await {
             Err(StorageError::NotFound(_)) => {}
             Err(error) => return Err(error),
-            Ok(_) => return self.warn_if_it_overwrites(&mark).await,
+            Ok(_) => {
+                self.make_private(&mark).await;
+                return self.warn_if_it_overwrites(&mark).await;
+            }
         }
         let mut is_ours = known.is_empty();
         for path in known {
@@ -62,9 +68,29 @@ impl SnapshotStore {
                 checked => checked?,
             }
         }
-        self.create(&mark, Bytes::from_static(TEXT.as_bytes()))
-            .await
-            .map(drop)
+        self.create(&mark, Bytes::from_static(layout::MARK_TEXT.as_bytes()))
+            .await?;
+        self.make_private(&mark).await;
+        Ok(())
+    }
+
+    /// Keeps other users from the cluster's local directory. Its group keeps its access, and so do all users if the umask lets
+    /// them write, because the cluster's processes may have different users.
+    async fn make_private(&self, mark: &str) {
+        let Some(mut directory) = self.file_of(mark) else {
+            return;
+        };
+        directory.pop();
+        let restrict = move || {
+            if directory
+                .metadata()
+                .is_ok_and(|found| found.mode() & OTHERS_WRITE == 0)
+            {
+                security::make_private(&directory, OTHERS);
+            }
+        };
+        // The next write reports a directory that hangs.
+        let _ = tokio::time::timeout(STORAGE_DEADLINE, self.threads.blocking(restrict)).await;
     }
 
     /// Whether the store is an object store's bucket or container. Unlike a path of a file system, its address cannot come to
@@ -76,7 +102,11 @@ impl SnapshotStore {
 
     /// Creates the marker once more, which must fail.
     async fn warn_if_it_overwrites(&self, mark: &str) -> Result<(), StorageError> {
-        if !self.is_local() && self.overwrites(mark, Bytes::from_static(TEXT.as_bytes())).await? {
+        if !self.is_local()
+            && self
+                .overwrites(mark, Bytes::from_static(layout::MARK_TEXT.as_bytes()))
+                .await?
+        {
             warn_unsafe(&self.missing_create_if_absent().to_string());
         }
         Ok(())

@@ -8,6 +8,7 @@ use crate::create_dirs_durably;
 use crate::mounts::{Mount, declared_points, is_mounted_at, mount_of, resolve};
 use holdfast_common::JobId;
 use holdfast_proto::snapshot::OutputDirectory;
+use holdfast_runtime::security::cluster_files::{self, ClusterFileError};
 use std::ffi::OsStr;
 use std::fs::File;
 use std::io::Write as _;
@@ -39,6 +40,9 @@ pub enum OutputDirectoryError {
         /// The error of the file system.
         source: std::io::Error,
     },
+    /// No job may write it.
+    #[error(transparent)]
+    OfCluster(#[from] ClusterFileError),
 }
 
 /// A local directory that a job writes. All calls block.
@@ -148,12 +152,13 @@ impl JobDirectory {
     /// As [`Self::identify`], and then creates the directory and the marker if they are missing.
     ///
     /// # Errors
-    /// Also if the directory cannot be created.
+    /// Also if the directory cannot be created, or is the cluster's own.
     pub fn mark(&self, known: &[OutputDirectory]) -> Result<OutputDirectory, OutputDirectoryError> {
         let found = self.identify(known)?;
         if self.marker().exists() {
             return Ok(found);
         }
+        cluster_files::check(&self.path)?;
         create_dirs_durably(&self.path).map_err(|source| OutputDirectoryError::Create {
             path: self.path.clone(),
             source,

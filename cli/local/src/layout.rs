@@ -318,6 +318,7 @@ pub fn write(dir: &Path, specs: &[ProcessSpec]) -> Result<()> {
     for part in ["log", "checkpoints"] {
         let path = dir.join(part);
         std::fs::create_dir_all(&path).io_context(|| format!("failed to create {}", path.display()))?;
+        holdfast_runtime::security::make_private(&path, 0o077);
     }
     for spec in specs {
         let data_dir = Path::new(&spec.entry.data_dir);

@@ -25,6 +25,7 @@ pub mod outages;
 pub mod resolver;
 pub mod security;
 pub mod servers;
+pub mod socket_table;
 pub mod tls;
 
 pub use address_book::AddressBook;
@@ -33,7 +34,7 @@ pub use grpc::{channel, channel_with, incoming};
 pub use http::HttpDialer;
 pub use net::{
     BoundListener, BoxFuture, ByteStream, Listener, NetStream, SimulatedListener, SimulatedStream,
-    address_to_bind, bind_simulated, connect, connect_internal, listen,
+    address_to_bind, bind_simulated, connect, connect_internal, listen, warn_if_loopback,
 };
 
 use std::sync::{Arc, OnceLock};

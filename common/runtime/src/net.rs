@@ -1,12 +1,13 @@
 //! Listening, accepting, connecting.
 
-use crate::security::{self, Endpoint};
+use crate::security::{self, Endpoint, local_users};
 use crate::tls::listener::TlsListener;
 use crate::{address_book, simulated};
+use holdfast_common::config::address::is_loopback;
 use holdfast_common::config::peers::host_of;
 use std::future::Future;
 use std::io;
-use std::net::{SocketAddr, ToSocketAddrs};
+use std::net::{IpAddr, SocketAddr, ToSocketAddrs};
 use std::pin::Pin;
 use std::task::{Context, Poll};
 use std::time::Duration;
@@ -47,6 +48,8 @@ pub enum BoundListener {
 pub enum Listener {
     /// A socket of the current runtime.
     Tcp(TcpListener),
+    /// Such a socket on loopback, which serves only [some users](local_users).
+    Local(TcpListener),
     /// Such a socket behind TLS: see [`Self::with_tls`].
     Tls(Box<TlsListener>),
     Simulated(Box<dyn SimulatedListener>),
@@ -95,6 +98,12 @@ impl Listener {
     async fn accept(&self) -> io::Result<NetStream> {
         match self {
             Self::Tcp(listener) => listener.accept().await.map(|(stream, _)| NetStream::Tcp(stream)),
+            Self::Local(listener) => loop {
+                let (stream, _) = listener.accept().await?;
+                if local_users::admits(&stream) {
+                    return Ok(NetStream::Tcp(stream));
+                }
+            },
             Self::Tls(listener) => listener.accept().await,
             Self::Simulated(listener) => listener
                 .accept()
@@ -109,7 +118,7 @@ impl Listener {
     /// Those of the operating system.
     pub fn port(&self) -> io::Result<u16> {
         match self {
-            Self::Tcp(listener) => listener.local_addr().map(|addr| addr.port()),
+            Self::Tcp(listener) | Self::Local(listener) => listener.local_addr().map(|addr| addr.port()),
             Self::Tls(listener) => listener.socket.local_addr().map(|addr| addr.port()),
             Self::Simulated(listener) => Ok(listener.port()),
         }
@@ -128,6 +137,18 @@ pub fn address_to_bind(addr: impl ToSocketAddrs) -> io::Result<SocketAddr> {
             "the host name does not resolve to any address",
         )
     })
+}
+
+/// Warns if the name of a host that is bound stands for loopback, as with `127.0.1.1 node1` in /etc/hosts. `bind_key` is the
+/// setting that binds another address.
+pub fn warn_if_loopback(host: &str, bound: IpAddr, bind_key: &str) {
+    if !is_loopback(host) && bound.is_loopback() {
+        tracing::warn!(
+            host,
+            at = %bound,
+            "this name resolves to a loopback address here, which other machines cannot reach; set '{bind_key}' to 0.0.0.0"
+        );
+    }
 }
 
 fn preferred(addresses: impl Iterator<Item = SocketAddr>) -> Option<SocketAddr> {

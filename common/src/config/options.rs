@@ -359,6 +359,7 @@ options! {
     KERBEROS_KRB5_CONF: String = "security.kerberos.krb5-conf.path", None, Process, "The Kerberos configuration; otherwise the file in `KRB5_CONFIG`, or `/etc/krb5.conf`.";
     REST_READ_ONLY_TOKENS: String = "security.rest.read-only-token-file", None, Process, "A file of read-only tokens, one per line. They allow reading over REST, except for the results of queries.";
     REST_ADMIN_TOKENS: String = "security.rest.admin-token-file", None, Process, "A file of admin tokens, one per line. They allow every REST request. With either file set, only `/health` answers without a token.";
+    LOOPBACK_ALLOWED_USERS: String = "security.loopback.allowed-users", None, Process, "The users who may connect to the REST, RPC and data ports on loopback, besides the process's own user and root, separated by commas: names, ids, `@group` for the members that a group lists, or `*` for all. It does not apply to a port that tokens or client certificates protect. Not in Flink.";
 
     // Observability
     LOG_LEVEL: String = "env.log.level", Some("info"), Process, "Level of the log: error, warn, info, debug, trace, or a tracing filter.";

@@ -25,7 +25,13 @@ pub use option_tables::OPTION_TABLES;
 pub use sink::names::is_result_of;
 
 use holdfast_dataflow::connector::ConnectorError;
+use holdfast_runtime::security::cluster_files::ClusterFileError;
 use std::path::Path;
+
+/// The error for a table whose path leads to a file of the cluster.
+fn access_denied(error: ClusterFileError) -> ConnectorError {
+    ConnectorError::definition(error.to_string()).caused_by(error)
+}
 
 /// The error of an operation on a file.
 fn io_error(action: &str, path: &Path, error: std::io::Error) -> ConnectorError {

@@ -8,6 +8,7 @@ use holdfast_aws::AwsRole;
 use holdfast_common::limits::STORAGE_DEADLINE;
 use holdfast_common::location::StoreKind;
 use holdfast_runtime::io_pool;
+use holdfast_runtime::security::cluster_files;
 use holdfast_storage::mounts::mount_of;
 use holdfast_storage::{ObjectLocation, S3Settings, StoreSettings};
 use object_store::path::Path;
@@ -168,9 +169,13 @@ fn failed(
 }
 
 fn address(location: &str) -> Result<FileAddress> {
-    FileAddress::of(location).map_err(|e| {
+    let address = FileAddress::of(location).map_err(|e| {
         IcebergError::refused(format!("the location of a table's file is not supported: {e}")).caused_by(e)
-    })
+    })?;
+    if let FileAddress::Local(path) = &address {
+        cluster_files::check(path).map_err(|e| IcebergError::refused(e.to_string()).caused_by(e))?;
+    }
+    Ok(address)
 }
 
 /// The properties of Iceberg's `ADLSFileIO` for logins, by Hadoop's names. A REST catalog hands out SAS tokens in them.

@@ -5,6 +5,7 @@ use super::ApiError;
 use axum::http::header::{AUTHORIZATION, WWW_AUTHENTICATE};
 use axum::http::{HeaderMap, HeaderValue, Method, Request, StatusCode};
 use axum::response::{IntoResponse, Response};
+use holdfast_runtime::security::local_users::LocalUserError;
 use holdfast_runtime::security::{TokenHolder, TokenRole, tokens};
 
 pub(super) fn needed(method: &Method, path: &str) -> Option<TokenRole> {
@@ -70,6 +71,13 @@ pub(super) fn refusal<B>(request: &Request<B>) -> Option<Response> {
         )
             .into_response(),
     )
+}
+
+/// The answer to a request of a user whom a port on loopback does not serve. Monitoring runs as any user.
+pub(super) fn other_user_refusal<B>(request: &Request<B>, error: LocalUserError) -> Option<Response> {
+    let path = request.uri().path();
+    let is_public = matches!(path.strip_prefix("/v1").unwrap_or(path), "/health" | "/metrics");
+    (!is_public).then(|| ApiError::new(StatusCode::FORBIDDEN, error.to_string()).into_response())
 }
 
 /// The headers of what this coordinator asks another one on its own behalf.

@@ -17,7 +17,9 @@ use axum::middleware::from_fn_with_state;
 use axum::response::{IntoResponse, Response};
 use axum::routing::{delete, get, post};
 use futures::future::LocalBoxFuture;
+use holdfast_common::config::options;
 use holdfast_common::{NodeId, limits};
+use holdfast_runtime::security::local_users::{self, LocalUserError};
 use holdfast_runtime::security::{self, Endpoint};
 use holdfast_runtime::{Listener, NetStream};
 use hyper::body::Incoming;
@@ -40,6 +42,8 @@ async fn accept_connections(listener: TcpListener, deps: ApiDeps) -> std::io::Re
     let is_secured = security::tokens().is_some() || security::tls(Endpoint::Rest).is_some();
     let is_loopback = listener.local_addr()?.ip().to_canonical().is_loopback();
     let hosts = Arc::new(AllowedHosts::new(&deps.config, is_loopback && !is_secured));
+    let has_client_certificates = deps.config.get(&options::SSL_REST_MUTUAL).unwrap_or_default();
+    let checks_users = is_loopback && security::tokens().is_none() && !has_client_certificates;
     let listener = Listener::from(listener).with_tls(Endpoint::Rest);
     let protection = match (security::tokens().is_some(), is_loopback) {
         (true, _) => RestProtection::Tokens,
@@ -71,7 +75,9 @@ async fn accept_connections(listener: TcpListener, deps: ApiDeps) -> std::io::Re
         let (api, router) = (api.clone(), router.clone());
         let hosts = hosts.clone();
         let trust = ConnectionTrust::default();
-        let serving = connection(stream, own, api, router, hosts, trust.clone());
+        let checked = stream.socket().filter(|_| checks_users);
+        let other_user = checked.and_then(|socket| local_users::check(socket).err());
+        let serving = connection(stream, own, api, router, hosts, trust.clone(), other_user);
         let task = connections.spawn(async move {
             serving.await;
             drop(permit);
@@ -88,6 +94,7 @@ async fn connection(
     router: Router,
     hosts: Arc<AllowedHosts>,
     trust: ConnectionTrust,
+    other_user: Option<LocalUserError>,
 ) {
     if let Err(error) = stream.set_nodelay() {
         tracing::debug!(%error, "failed to set TCP_NODELAY on a REST connection");
@@ -110,6 +117,7 @@ async fn connection(
             let audited = AuditEntry::of(&request, address);
             let sender = api.browsers.sender(request.headers_mut(), members);
             let at_once = page::file(request.method(), request.uri().path())
+                .or_else(|| access::other_user_refusal(&request, other_user?))
                 .or_else(|| api.browsers.answer(&sender, &request))
                 .or_else(|| access::refusal(&request));
             if at_once.is_none() && access::needed(request.method(), request.uri().path()).is_some() {

@@ -11,6 +11,7 @@ use crate::disk::{NoFaults, create_dir, replace_file};
 use crate::error::{BootstrapError, FileFormatError};
 use crate::types::DirId;
 use holdfast_common::features::FEATURE_LEVEL;
+use holdfast_common::layout::{IDENTITY_FILE, IDENTITY_MAGIC as MAGIC};
 use holdfast_common::{ClusterId, Incarnation, NodeId};
 use holdfast_proto::raft as pb;
 use parking_lot::Mutex;
@@ -21,7 +22,6 @@ use std::fs::{File, OpenOptions};
 use std::io::{self, Read, Seek, Write};
 use std::path::{Path, PathBuf};
 
-const MAGIC: &[u8; 8] = b"HFIDENT\0";
 const VERSION: u32 = 1;
 const LOCK_FILE: &str = "lock";
 const PREFIX_BYTES: usize = 8 + 4 + 4;
@@ -108,7 +108,7 @@ struct IdentityRecord {
 }
 
 fn file(data_dir: &Path) -> PathBuf {
-    data_dir.join("identity")
+    data_dir.join(IDENTITY_FILE)
 }
 
 /// Whether a coordinator has been started with this directory before.

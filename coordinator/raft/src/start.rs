@@ -241,6 +241,8 @@ async fn open(
     let log_dir = store::log_dir_of(&config.data_dir, config.log_store);
     for dir in [&log_dir, &snapshot_dir] {
         create_dir(dir).map_err(|error| storage(dir, error))?;
+        // They have the scripts with their passwords.
+        holdfast_runtime::security::make_private(dir, 0o077);
     }
     let log = between(store::open(config.log_store, &log_dir)?);
     let read = |error: std::io::Error| storage(&log_dir, error);

@@ -14,6 +14,7 @@ mod blocklist;
 mod cancel;
 mod cdc;
 mod changes;
+mod closed;
 mod commands;
 mod connectors;
 mod container;

@@ -250,6 +250,9 @@ impl DataAddresses {
             Some(other) => resolve(bind_key, &other)?,
             None => resolve(host_key, &host)?,
         };
+        if !config.is_set(bind_key) {
+            holdfast_runtime::warn_if_loopback(&host, bind, bind_key);
+        }
         let port = config.get(&options::TM_DATA_PORT)?;
         let bind_port = config.get_optional(&options::TM_DATA_BIND_PORT)?;
         Ok(Self {

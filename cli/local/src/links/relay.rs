@@ -4,6 +4,7 @@
 
 use super::{LinkCut, LinkEnd};
 use crate::{IoContext, Result};
+use holdfast_runtime::security::local_users;
 use std::collections::BTreeMap;
 use std::net::Ipv4Addr;
 use std::time::Duration;
@@ -96,6 +97,10 @@ async fn serve(
             sleep(Duration::from_millis(50)).await;
             continue;
         };
+        // The target would see this process's user.
+        if !local_users::admits(&near) {
+            continue;
+        }
         connections.spawn(relay_connection(
             near,
             target.clone(),

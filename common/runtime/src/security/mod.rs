@@ -2,6 +2,8 @@
 //!
 //! [`Security::install`] applies to the whole process. Without it, as in the simulators, every connection is plaintext.
 
+pub mod cluster_files;
+pub mod local_users;
 mod tokens;
 
 pub use tokens::{TokenHolder, TokenRole, Tokens, read_tokens};
@@ -11,7 +13,10 @@ use crate::tls::keystore::{self, KeyStoreError};
 use holdfast_common::clock::SharedClock;
 use holdfast_common::config::{ConfigError, Configuration, options};
 use holdfast_common::limits::CERTIFICATE_EXPIRY_WARNING;
+use std::fs::Permissions;
 use std::net::SocketAddr;
+use std::os::unix::fs::{MetadataExt as _, PermissionsExt as _};
+use std::path::Path;
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 use tokio::runtime::Runtime;
@@ -82,6 +87,11 @@ pub enum SecurityError {
     EmptyTruststore(#[from] rustls::server::VerifierBuilderError),
     #[error("failed to set up TLS: {0}")]
     Tls(#[from] rustls::Error),
+    /// An item of `security.loopback.allowed-users` names nothing.
+    #[error(
+        "'security.loopback.allowed-users' has '{0}', which is no user or @group of this machine; correct or remove it"
+    )]
+    UnknownUser(String),
     /// The thread for handshakes could not be started.
     #[error("failed to set up TLS: {0}")]
     Runtime(#[source] std::io::Error),
@@ -159,6 +169,8 @@ impl Security {
         for_clients: &[Endpoint],
         clock: SharedClock,
     ) -> Result<(), SecurityError> {
+        local_users::install(config)?;
+        cluster_files::install(config);
         let mut contexts = Vec::from_iter(TlsContext::if_enabled(Endpoint::Internal, config)?);
         let mut tokens = None;
         if for_clients.contains(&Endpoint::Rest) {
@@ -276,6 +288,21 @@ pub fn expiry_warning(endpoint: Endpoint, expires_ms: u64, now_ms: u64) -> Optio
         endpoint.name(),
         keystore::date(Duration::from_millis(expires_ms))
     ))
+}
+
+/// Keeps other users from a directory with secrets or state. `closed` has the permission bits to remove. The directory may
+/// belong to another user who shares it, so a failure is only logged.
+pub fn make_private(directory: &Path, closed: u32) {
+    let restricted = directory
+        .metadata()
+        .and_then(|metadata| match metadata.mode() & closed {
+            0 => Ok(()),
+            _ => std::fs::set_permissions(directory, Permissions::from_mode(metadata.mode() & !closed)),
+        });
+    if let Err(error) = restricted {
+        let path = directory.display();
+        tracing::warn!(%path, %error, "failed to keep other users from this directory; restrict its permissions");
+    }
 }
 
 /// Warns of a listener that other machines reach and that lacks a protection.

@@ -41,12 +41,15 @@ struct PendingHandshakes {
 
 impl Listener {
     /// This listener behind the process's TLS for `endpoint`, if it has any. Warns if it stays open to other machines.
+    /// An internal port on loopback without TLS checks the client's user instead. REST does that for each request.
     #[must_use]
     pub fn with_tls(self, endpoint: Endpoint) -> Self {
         let Self::Tcp(socket) = self else { return self };
-        if let Ok(address) = socket.local_addr() {
+        let address = socket.local_addr().ok();
+        if let Some(address) = address {
             security::warn_if_open(endpoint, address);
         }
+        let is_loopback = address.is_some_and(|address| address.ip().to_canonical().is_loopback());
         match security::handshake_runtime().zip(security::tls(endpoint)) {
             Some((runtime, tls)) => Self::Tls(Box::new(TlsListener {
                 socket,
@@ -54,6 +57,7 @@ impl Listener {
                 runtime,
                 pending: Mutex::default(),
             })),
+            None if is_loopback && endpoint == Endpoint::Internal => Self::Local(socket),
             None => Self::Tcp(socket),
         }
     }

@@ -7,8 +7,8 @@ use super::part::{FirstFailure, PartFile, PartWriter, checksum};
 use super::rename_witness::RenameWitness;
 use super::rolling;
 use super::writeback::{UnfinishedSync, Writeback};
-use crate::io_error;
 use crate::partition::split_folder;
+use crate::{access_denied, io_error};
 use arrow::record_batch::RecordBatch;
 use holdfast_common::inject::{self, bugs, points};
 use holdfast_common::markers::COMMITTED_ROWS_LOST;
@@ -17,6 +17,7 @@ use holdfast_dataflow::connector::{
     CommitScope, Committable, ConnectorError, ConnectorErrorKind, EarlyWrites, PrepareJob, Readiness,
     RowKind, Sink, SinkContext, SinkPace, SinkProperties, SinkWriter,
 };
+use holdfast_runtime::security::cluster_files;
 use holdfast_storage::mounts::mount_of;
 use rustix::fs::{CWD, RenameFlags};
 use serde::{Deserialize, Serialize};
@@ -230,6 +231,7 @@ impl Sink for LocalSink {
     }
 
     fn writer(&self, context: SinkContext) -> Result<Box<dyn SinkWriter>, ConnectorError> {
+        cluster_files::check(&self.directory).map_err(access_denied)?;
         holdfast_storage::create_dirs_durably(&self.directory)
             .map_err(|e| io_error("create the directory", &self.directory, e))?;
         let names = WriterNames::new(

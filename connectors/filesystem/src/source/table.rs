@@ -12,10 +12,10 @@ use super::refusal::{NO_WILDCARDS, RefusedReader, has_wildcard, too_many_files, 
 use super::repeated_snapshots::SeenSnapshots;
 use super::segments::{SEGMENT_BYTES, file_of, owner};
 use super::text_reader::TextFileReader;
-use crate::io_error;
 use crate::options::TableOptions;
 use crate::partition::PartitionColumns;
 use crate::path::{TablePath, TableStore};
+use crate::{access_denied, io_error};
 use holdfast_base::snapshot_rows::SnapshotRisk;
 use holdfast_common::limits::SOURCE_FILES_MAX;
 use holdfast_dataflow::compatibility::SourceEdits;
@@ -26,6 +26,7 @@ use holdfast_dataflow::connector::{
 use holdfast_dataflow::graph::TableSpec;
 use holdfast_dataflow::resnapshot::SnapshotSupport;
 use holdfast_formats::FileCodec;
+use holdfast_runtime::security::cluster_files::ClusterFiles;
 use holdfast_storage::StoreSettings;
 use regex::Regex;
 use std::collections::BTreeMap;
@@ -341,9 +342,18 @@ impl FileTable {
             std::io::ErrorKind::NotFound if has_wildcard(&self.root) => unexpanded_wildcard(&self.root),
             _ => io_error("read", &self.root, error),
         })?;
+        let mut cluster_files = ClusterFiles::find();
         if metadata.is_dir() {
-            self.walk(&self.root, "", 0, self.pruner.as_deref(), &mut all)?;
+            self.walk(
+                &self.root,
+                "",
+                0,
+                self.pruner.as_deref(),
+                &mut cluster_files,
+                &mut all,
+            )?;
         } else if metadata.is_file() {
+            cluster_files.check(&self.root).map_err(access_denied)?;
             all.files.extend([self.own_file(stat_of(&metadata))]);
         } else {
             // Opening a pipe blocks until it has a writer.
@@ -445,6 +455,7 @@ impl FileTable {
         prefix: &str,
         depth: u32,
         pruner: Option<&PartitionPruner>,
+        cluster_files: &mut ClusterFiles,
         all: &mut DirectoryWalk,
     ) -> Result<(), ConnectorError> {
         if depth > DEPTH_MAX {
@@ -470,14 +481,25 @@ impl FileTable {
             match std::fs::metadata(&path) {
                 Ok(m) if m.is_dir() => {
                     let folder = format!("{name}/");
-                    match pruner.map_or(FolderSelection::Everything, |pruner| pruner.select(&folder)) {
-                        FolderSelection::Nothing => {}
-                        FolderSelection::Partial => self.walk(&path, &folder, depth + 1, pruner, all)?,
-                        FolderSelection::Everything => self.walk(&path, &folder, depth + 1, None, all)?,
-                    }
+                    let pruner =
+                        match pruner.map_or(FolderSelection::Everything, |pruner| pruner.select(&folder)) {
+                            FolderSelection::Nothing => continue,
+                            FolderSelection::Partial => pruner,
+                            FolderSelection::Everything => None,
+                        };
+                    self.walk(&path, &folder, depth + 1, pruner, cluster_files, all)?;
                 }
                 Ok(m) if m.is_file() => {
-                    self.add(name, SourcePath::local(path), stat_of(&m), all)?;
+                    let checked = match entry.file_type().is_ok_and(|kind| kind.is_file()) {
+                        true => cluster_files.check_file(&path, &m),
+                        false => cluster_files.check(&path),
+                    };
+                    let path = SourcePath::local(path);
+                    match checked {
+                        Ok(()) => _ = self.add(name, path, stat_of(&m), all)?,
+                        Err(error) if self.wanted(&path) => return Err(access_denied(error)),
+                        Err(_) => {}
+                    }
                 }
                 // A file that vanished between the listing and now was never there.
                 Ok(_) => {}

@@ -5,9 +5,10 @@
 //! then. Without it the session waits for its timeout.
 
 use super::session_end::EarlySessionEnd;
-use super::socket_table;
+use super::socket_holders;
 use crate::server::ConnectionId;
 use crate::shared::SharedServer;
+use holdfast_runtime::socket_table;
 use std::net::SocketAddr;
 use std::os::fd::OwnedFd;
 use std::sync::Once;
@@ -75,17 +76,19 @@ pub(crate) async fn end_session_at_exit(
 /// The kernel closes a process's sockets before it reports the exit. A socket that is still open is held by a child process,
 /// which may be the client now.
 async fn is_socket_closed(client: SocketAddr, local: SocketAddr) -> bool {
-    let inode = holdfast_runtime::blocking(move || socket_table::socket_inode(client, local));
-    matches!(inode.await, Ok(None))
+    let socket = holdfast_runtime::blocking(move || socket_table::find(client, local));
+    matches!(socket.await, Ok(None))
 }
 
 /// A descriptor for each process that holds the client's socket.
 fn find_processes(client: SocketAddr, local: SocketAddr) -> Option<Vec<OwnedFd>> {
-    let inode = socket_table::socket_inode(client, local).filter(|_| socket_table::is_own_pid_namespace())?;
-    let holders = socket_table::holders(inode).into_iter();
+    let inode = socket_table::find(client, local)
+        .filter(|_| socket_holders::is_own_pid_namespace())?
+        .inode;
+    let holders = socket_holders::holders(inode).into_iter();
     // The second look shows that the number was not given to another process before the descriptor was opened.
     let processes: Option<Vec<OwnedFd>> = holders
-        .map(|pid| open_process(pid).filter(|_| socket_table::holds(pid, inode)))
+        .map(|pid| open_process(pid).filter(|_| socket_holders::holds(pid, inode)))
         .collect();
     processes.filter(|processes| !processes.is_empty())
 }

@@ -1,0 +1,248 @@
+//! Keeps jobs from the files that control the cluster: Raft logs, snapshot storage with its backups, keys, tokens and keytabs.
+//!
+//! A worker knows only its own settings, and may share its machine and its user with coordinators. So it also recognises their
+//! files by what lies beside them. All calls block.
+
+use holdfast_common::config::{Configuration, options};
+use holdfast_common::layout::{IDENTITY_FILE, IDENTITY_MAGIC, MARK_FILE, MARK_TEXT};
+use std::collections::HashMap;
+use std::fs::{File, Metadata};
+use std::io::Read as _;
+use std::os::unix::fs::MetadataExt as _;
+use std::path::{Component, Path, PathBuf};
+use std::sync::OnceLock;
+
+/// The secret files of `holdfast certificates`, and the public one that every machine has beside them.
+const GENERATED_SECRETS: [&str; 10] = [
+    "internal.pem",
+    "rest.pem",
+    "client.pem",
+    "zookeeper.pem",
+    "zookeeper-client.pem",
+    "internal-ca.key",
+    "rest-ca.key",
+    "zookeeper-ca.key",
+    "look.token",
+    "change.token",
+];
+const GENERATED_AUTHORITY: &str = "internal-ca.pem";
+
+/// The secret files that the settings of this process name, each with its key.
+static CONFIGURED: OnceLock<Vec<(&'static str, PathBuf)>> = OnceLock::new();
+
+pub(super) fn install(config: &Configuration) {
+    let secrets = [
+        &options::SSL_INTERNAL_KEYSTORE,
+        &options::SSL_INTERNAL_KEY_FILE,
+        &options::SSL_REST_KEYSTORE,
+        &options::SSL_REST_KEY_FILE,
+        &options::SSL_ZOOKEEPER_KEYSTORE,
+        &options::SSL_ZOOKEEPER_KEY_FILE,
+        &options::REST_ADMIN_TOKENS,
+        &options::REST_READ_ONLY_TOKENS,
+        &options::KERBEROS_KEYTAB,
+        &options::ZOOKEEPER_JAAS_FILE,
+    ];
+    let named = secrets.into_iter().filter_map(|option| {
+        let path = config.get_optional(option).ok()??;
+        Some((option.info.key, PathBuf::from(path)))
+    });
+    CONFIGURED.get_or_init(|| named.collect());
+}
+
+/// What a path leads to.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
+pub enum ClusterFile {
+    #[error("in a coordinator's data directory")]
+    RaftDirectory,
+    #[error("in a cluster's snapshot storage")]
+    SnapshotStorage,
+    #[error("a key or a token of the cluster")]
+    Generated,
+    /// The setting with this key names it.
+    #[error("the file of '{0}'")]
+    Configured(&'static str),
+}
+
+/// A job has named a path that it may not use.
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+#[error(
+    "access denied: '{}' is {file}, which no job may read or write; use a path that does not lead there",
+    path.display()
+)]
+pub struct ClusterFileError {
+    pub path: PathBuf,
+    pub file: ClusterFile,
+}
+
+/// Checks one path, which need not exist.
+///
+/// # Errors
+/// If it leads to a file of the cluster, also through links or `..`.
+pub fn check(path: &Path) -> Result<(), ClusterFileError> {
+    ClusterFiles::find().check(path)
+}
+
+/// Checks the many paths of one listing. It remembers their directories, so it must not outlive the listing.
+#[derive(Debug)]
+pub struct ClusterFiles {
+    /// By device and inode, so that a hard link counts.
+    configured: HashMap<(u64, u64), &'static str>,
+    directories: HashMap<PathBuf, Option<ClusterFile>>,
+}
+
+impl ClusterFiles {
+    /// Looks at the configured files, which a renewal replaces.
+    #[must_use]
+    pub fn find() -> Self {
+        Self::with_configured(CONFIGURED.get().map_or(&[], Vec::as_slice))
+    }
+
+    fn with_configured(configured: &[(&'static str, PathBuf)]) -> Self {
+        let found = configured.iter().filter_map(|(key, path)| {
+            let metadata = path.metadata().ok()?;
+            Some(((metadata.dev(), metadata.ino()), *key))
+        });
+        Self {
+            configured: found.collect(),
+            directories: HashMap::new(),
+        }
+    }
+
+    /// # Errors
+    /// As [`check`].
+    pub fn check(&mut self, path: &Path) -> Result<(), ClusterFileError> {
+        let real = resolve(path);
+        let found = match real.metadata() {
+            Ok(metadata) if !metadata.is_dir() => self.file(&real, &metadata),
+            _ => self.directory(&real),
+        };
+        refuse(path, found)
+    }
+
+    /// As [`Self::check`], for a file that is no symbolic link. It makes no system call in a directory that it knows.
+    ///
+    /// # Errors
+    /// As [`check`].
+    pub fn check_file(&mut self, path: &Path, metadata: &Metadata) -> Result<(), ClusterFileError> {
+        refuse(path, self.file(path, metadata))
+    }
+
+    fn file(&mut self, path: &Path, metadata: &Metadata) -> Option<ClusterFile> {
+        if let Some(key) = self.configured.get(&(metadata.dev(), metadata.ino())) {
+            return Some(ClusterFile::Configured(key));
+        }
+        let name = path.file_name()?;
+        let is_secret = GENERATED_SECRETS.iter().any(|secret| name == *secret);
+        match is_secret && path.with_file_name(GENERATED_AUTHORITY).exists() {
+            true => Some(ClusterFile::Generated),
+            false => self.directory(path.parent()?),
+        }
+    }
+
+    fn directory(&mut self, path: &Path) -> Option<ClusterFile> {
+        if let Some(known) = self.directories.get(path) {
+            return *known;
+        }
+        // A link that leads nowhere resolves to itself.
+        let real = (path.is_symlink() || path.ends_with("..")).then(|| resolve(path));
+        let found = match real.filter(|real| real != path) {
+            Some(real) => self.directory(&real),
+            None if starts_with(&path.join(IDENTITY_FILE), IDENTITY_MAGIC) => {
+                Some(ClusterFile::RaftDirectory)
+            }
+            None if starts_with(&path.join(MARK_FILE), MARK_TEXT.as_bytes()) => {
+                Some(ClusterFile::SnapshotStorage)
+            }
+            None => path.parent().and_then(|parent| self.directory(parent)),
+        };
+        self.directories.insert(path.to_owned(), found);
+        found
+    }
+}
+
+fn refuse(path: &Path, found: Option<ClusterFile>) -> Result<(), ClusterFileError> {
+    let path = || path.to_owned();
+    found.map_or(Ok(()), |file| Err(ClusterFileError { path: path(), file }))
+}
+
+/// The absolute path without links and `..`, as it is once its missing directories are created.
+fn resolve(path: &Path) -> PathBuf {
+    let absolute = std::path::absolute(path).unwrap_or_else(|_| path.to_owned());
+    absolute.components().fold(PathBuf::new(), |mut real, component| {
+        match component {
+            Component::ParentDir => _ = real.pop(),
+            _ => real.push(component),
+        }
+        match real.is_symlink() {
+            true => real.canonicalize().unwrap_or(real),
+            false => real,
+        }
+    })
+}
+
+fn starts_with(path: &Path, start: &[u8]) -> bool {
+    let mut found = vec![0; start.len()];
+    // Opening a pipe would wait for a writer.
+    path.is_file()
+        && File::open(path).is_ok_and(|mut file| file.read_exact(&mut found).is_ok())
+        && found == start
+}
+
+#[cfg(test)]
+mod tests {
+    #![allow(clippy::unwrap_used)]
+    use super::*;
+    use std::os::unix::fs::symlink;
+
+    #[test]
+    fn every_way_to_a_file_of_the_cluster_is_refused_and_its_neighbours_are_not() {
+        let root = tempfile::tempdir().unwrap();
+        let at = |path: &str| root.path().join(path);
+        for (path, content) in [
+            ("raft/identity", &IDENTITY_MAGIC[..]),
+            ("raft/log/1.wal", b""),
+            ("storage/cluster/mark", MARK_TEXT.as_bytes()),
+            ("tls/internal-ca.pem", b""),
+            ("tls/change.token", b""),
+            ("tls/db-password", b""),
+            ("own.keytab", b""),
+            ("data/identity", b"a table's file with that name"),
+            ("data/client.pem", b""),
+        ] {
+            std::fs::create_dir_all(at(path).parent().unwrap()).unwrap();
+            std::fs::write(at(path), content).unwrap();
+        }
+        symlink(at("raft/log"), at("data/log")).unwrap();
+        symlink("../tls/change.token", at("data/token.csv")).unwrap();
+        symlink("nowhere", at("data/broken")).unwrap();
+        std::fs::hard_link(at("own.keytab"), at("data/hard.csv")).unwrap();
+        for (path, expected) in [
+            ("raft", Some(ClusterFile::RaftDirectory)),
+            ("raft/new/deeper", Some(ClusterFile::RaftDirectory)),
+            ("data/missing/../../raft/new", Some(ClusterFile::RaftDirectory)),
+            ("data/log/1.wal", Some(ClusterFile::RaftDirectory)),
+            ("data/log/../identity", Some(ClusterFile::RaftDirectory)),
+            ("storage/cluster/backups", Some(ClusterFile::SnapshotStorage)),
+            ("data/token.csv", Some(ClusterFile::Generated)),
+            ("data/hard.csv", Some(ClusterFile::Configured("keytab"))),
+            ("raft/../data/identity", None),
+            ("data/client.pem", None),
+            ("data/broken/output", None),
+            ("storage/output", None),
+            ("tls/db-password", None),
+        ] {
+            let new = || ClusterFiles::with_configured(&[("keytab", at("own.keytab"))]);
+            let path = at(path);
+            assert_eq!(
+                new().check(&path).err().map(|error| error.file),
+                expected,
+                "{path:?}"
+            );
+            if path.is_file() && !path.is_symlink() {
+                let listed = new().check_file(&path, &path.metadata().unwrap());
+                assert_eq!(listed.err().map(|error| error.file), expected, "{path:?}");
+            }
+        }
+    }
+}
