@@ -4,6 +4,7 @@
 
 use crate::api::{LogStoreKind, StartError};
 use crate::identity::{DirLock, cluster_name_of};
+use crate::reversion::stored_commit_index;
 use crate::snapshots::{newest_snapshot, snapshots_of};
 use crate::store::{self, LogBackend, OnCorruption};
 use crate::types::RaftPayload;
@@ -78,18 +79,28 @@ pub fn read_state(data_dir: &Path) -> Result<DiskState, StartError> {
         let replayed = replay(&*log, &mut state, committed).map_err(unreadable)?;
         corruption = corruption.or(replayed.map(unreadable));
     }
+    // sled drops a corrupt record with all later ones in silence, and a truncated file looks intact in every store.
+    let missing = stored_commit_index(data_dir).filter(|index| *index > state.applied);
+    let corruption = corruption.or(missing.map(|index| {
+        let last = state.applied;
+        unreadable(io::Error::other(format!(
+            "its log ends at entry {last}, but entry {index} was committed"
+        )))
+    }));
     // The copy is deleted, so a message names the original files.
-    let log_dir = log_dir.to_string_lossy();
+    let (copy, log_dir) = (copy.path().to_string_lossy(), log_dir.to_string_lossy());
     match corruption {
-        Some(error) if state.cluster.is_none() => Err(error),
+        Some(StartError::Storage { source, .. }) if state.cluster.is_none() => {
+            let cause = source.to_string().replace(&*copy, &log_dir);
+            let advice =
+                "use another coordinator's disk, or recover from snapshot storage without --from-disk";
+            let text = format!("no entry of its Raft log can be read ({cause}); {advice}");
+            Err(unreadable(io::Error::new(source.kind(), text)))
+        }
         _ => Ok(DiskState {
             committed: committed.min(state.applied),
             state,
-            corruption: corruption.map(|error| {
-                error
-                    .to_string()
-                    .replace(&*copy.path().to_string_lossy(), &log_dir)
-            }),
+            corruption: corruption.map(|error| error.to_string().replace(&*copy, &log_dir)),
         }),
     }
 }

@@ -82,3 +82,9 @@ pub(super) fn read_file(data_dir: &Path) -> Option<pb::LogPositions> {
     let is_intact = crc32c::crc32c(body) == u32::from_le_bytes(*crc);
     pb::LogPositions::decode(body).ok().filter(|_| is_intact)
 }
+
+/// The index of an entry that the coordinator with this data directory knew to be committed.
+pub(crate) fn stored_commit_index(data_dir: &Path) -> Option<u64> {
+    let committed = position_from(read_file(data_dir)?.committed.as_ref())?;
+    Some(committed.entry?.index())
+}

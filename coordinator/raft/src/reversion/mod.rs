@@ -9,6 +9,7 @@ mod tasks;
 mod term_starts;
 mod witness;
 
+pub(crate) use codec::stored_commit_index;
 pub(crate) use tasks::{restore, run, store};
 pub(crate) use term_starts::TermStarts;
 pub(crate) use witness::LogWitness;

@@ -132,6 +132,24 @@ async fn a_majority_that_tears_an_acknowledged_entry_gets_it_back_from_the_leade
 }
 
 #[tokio::test]
+async fn a_recovery_from_a_truncated_log_reports_the_committed_entries_that_it_misses() {
+    let mut cluster = Cluster::start_on(LogStoreKind::RaftLog, 1).await;
+    let id = cluster.leader().await;
+    cluster.write("cut-key").await;
+    let (dir, index) = (cluster.dir(id), cluster.read().await.applied);
+    wait_until("the commit is stored", || {
+        stored_commit_index(&dir) >= Some(index)
+    })
+    .await;
+    cluster.crash(id).await;
+    assert_eq!(crate::read_state(&dir).unwrap().corruption, None);
+    tear_entry(&cluster, id, "cut-key");
+    let corruption = crate::read_state(&dir).unwrap().corruption.unwrap();
+    assert!(corruption.contains("was committed"), "{corruption}");
+    cluster.stop().await;
+}
+
+#[tokio::test]
 async fn one_of_two_voters_catches_up_in_a_new_term() {
     let mut cluster = Cluster::start(2).await;
     let reverted = cluster.others(cluster.leader().await)[0];
