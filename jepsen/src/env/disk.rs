@@ -342,10 +342,16 @@ pub fn newest_log(dir: &Path) -> Result<PathBuf> {
 /// Adds to the log what a torn write leaves: the beginning of a record, zeroes where the file had grown already, the one and
 /// then the other, or a later sector without the earlier ones. What was synced is before it and stays whole.
 ///
+/// A log that is still as the last tear has left it stays so: its process was not started, and has had no write to tear.
+///
 /// # Errors
 /// As [`newest_log`].
 pub fn tear_log(dir: &Path, bytes: u64, random: &mut Stream) -> Result<PathBuf> {
     let path = newest_log(dir)?;
+    let last_tear = dir.join("last-torn-log");
+    if std::fs::read(&last_tear).ok() == Some(std::fs::read(&path)?) {
+        return Ok(path);
+    }
     // The beginning of the file is the beginning of a record: what arrived of one that was on its way looks like it.
     let mut head = Vec::new();
     File::open(&path)?
@@ -361,6 +367,9 @@ pub fn tear_log(dir: &Path, bytes: u64, random: &mut Stream) -> Result<PathBuf> 
     let mut file = File::options().append(true).open(&path)?;
     file.write_all(&tail)?;
     file.sync_all()?;
+    std::fs::copy(&path, &last_tear)?;
+    File::open(&last_tear)?.sync_all()?;
+    File::open(dir)?.sync_all()?;
     Ok(path)
 }
 
@@ -417,6 +426,11 @@ mod tests {
             let bytes = std::fs::read(&path).unwrap();
             assert!(bytes.len() > 5000 && bytes.len() <= 5100 + 2 * SECTOR_BYTES);
             assert!(bytes[..5000].iter().all(|b| *b == 7));
+            tear_log(dir.path(), 100, &mut Stream::new(seed, "again")).unwrap();
+            assert!(
+                std::fs::read(&path).unwrap() == bytes,
+                "a second tear needs a start in between"
+            );
         }
     }
 
