@@ -14,7 +14,7 @@ slice() {
     step "simulation: full stack, determinism" "$sim" --seeds 1..2 --check-determinism --jobs 1
     step "simulation: ZooKeeper's clients" "$sim" --zookeeper --seed 3
     step "simulation: slow disks and links" "$sim" --slow --seed 1
-    step "simulation: a leader without progress" "$sim" --slow --seed "$(in_turn 3 7 11 15)"
+    step "simulation: a leader without progress" "$sim" --slow --seed "$(in_turn 3 7 11 15 19)"
 }
 
 soak() {

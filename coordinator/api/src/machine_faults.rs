@@ -81,7 +81,8 @@ fn problem(id: u64, fault: MemberFault, is_blocked: bool) -> ProblemInfo {
         MemberFault::Behind(_) => (
             "coordinator-behind",
             "it does not count towards a majority, so stop no other coordinator; wait if it has just started, and otherwise \
-             check its disk and its network, including the MTU"
+             check its disk and its network, including the MTU. If its disk has gone back to a snapshot, run `holdfast members \
+             transfer`"
                 .to_owned(),
         ),
         MemberFault::DiskNearlyFull(_) => (

@@ -108,6 +108,13 @@ pub(super) fn problems(raft: &RaftHandle) -> Vec<ProblemInfo> {
             let advice = "set its 'rest.address' to an address that they reach, and restart it";
             found.push(warning("coordinator-rest-closed", message, advice, Some(id.0)));
         }
+        if standing.is_outdated {
+            let message = format!(
+                "coordinator {id} runs an earlier release, and cannot read the enabled features' entries"
+            );
+            let advice = "it does not count towards a majority, so stop no other coordinator; start it with this release";
+            found.push(warning("coordinator-behind", message, advice, Some(id.0)));
+        }
         if let Some(difference) = standing.peer_list_difference {
             let key = RAFT_PEERS.info.key;
             let message = format!("{key} of coordinator {id} differs from the membership: it {difference}");

@@ -84,11 +84,10 @@ pub(crate) async fn run(core: Weak<RaftCore>) {
             probes.retain(|id, _| is_member(*id));
             trials.retain(|id, _| is_member(*id));
             let leader = core.leadership.borrow().leader;
-            let waiting_leader = leader.filter(|leader| core.work.are_trials_due(leader.0));
             for (id, node) in membership.nodes().filter(|(id, _)| **id != core.id()) {
                 let addr = core.peers.addr(*id, node);
-                if waiting_leader.is_some_and(|leader| leader.0 != *id) {
-                    let trial = try_commit(Arc::clone(&core), *id, addr.clone());
+                if let Some(bytes) = leader.and_then(|leader| core.work.due_trial(leader.0, *id)) {
+                    let trial = try_commit(Arc::clone(&core), *id, addr.clone(), bytes);
                     trials.entry(*id).or_default().start(trial);
                 }
                 probes.entry(*id).or_default().start(probe(
@@ -246,7 +245,9 @@ async fn hand_over(core: Arc<RaftCore>, handover: Handover) {
             "the leader's entries reach no majority, and a follower's do"
         }
         HandoverCause::Callers => "workers or ZooKeeper gateways reach a follower, but not the leader",
-        HandoverCause::Followers => "most coordinators cannot connect to the leader",
+        HandoverCause::Followers => {
+            "most coordinators cannot connect to the leader, or send it a large request"
+        }
         HandoverCause::Rest => "the leader has no 'rest.address', so its REST port is on loopback",
     };
     let delay_ms = handover.delay.as_millis();

@@ -27,7 +27,7 @@ pub(crate) struct WorkReport {
     pub(crate) commit_wait: Duration,
     /// Of a follower whose leader waits: how long a commit would take under this member, without that leader.
     pub(crate) trial_commit: Option<Duration>,
-    /// The leader that it follows, but cannot call.
+    /// The leader that it follows, but cannot call with a request of an entry's size.
     pub(crate) missed_leader: Option<u64>,
     /// The voters that respond to it, with itself and without the leader.
     pub(crate) reached_followers: u32,

@@ -32,6 +32,9 @@ const TRIALS_AFTER: Duration = Duration::from_secs(1);
 const REDIRECT_GAP_MAX: Duration = Duration::from_secs(1);
 /// The size of a trial: several jumbo frames, and little for a slow link.
 static TRIAL_PADDING: [u8; 64 << 10] = [0; 64 << 10];
+/// Followers pass their clients' requests on, so they keep trying the leader: at this interval, with more than one jumbo frame.
+const LEADER_TRIAL_INTERVAL: Duration = Duration::from_secs(2);
+const LEADER_TRIAL_BYTES: usize = 10 << 10;
 
 /// A member as its last response to a probe shows it.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
@@ -44,6 +47,8 @@ pub struct MemberStanding {
     pub peer_list_difference: Option<String>,
     /// See [`RaftHandle::report_closed_rest`].
     pub is_rest_closed: bool,
+    /// It runs release 0.5.0, and the cluster has enabled later features.
+    pub is_outdated: bool,
 }
 
 /// Why a coordinator that knows its leader cannot count towards the next commit.
@@ -69,6 +74,8 @@ struct PeerWork {
     peer_list_difference: Option<String>,
     /// When the last trial has succeeded, and how long it took with the member's sync.
     trial: Option<(Instant, Duration)>,
+    /// The last trial has got no response.
+    has_failed_trial: bool,
 }
 
 impl PeerWork {
@@ -141,12 +148,24 @@ impl WorkWatch {
         }
     }
 
-    /// Whether the followers of this leader should try commits of their own.
-    pub(crate) fn are_trials_due(&self, leader: u64) -> bool {
+    /// The size of the trial that a follower of `leader` should send to member `id` now, if any. Followers try each other while
+    /// the leader's commits wait, or while it gets only their small messages.
+    pub(crate) fn due_trial(&self, leader: u64, id: u64) -> Option<usize> {
         let records = self.records.lock();
-        let peer = records.peers.get(&leader).filter(|peer| peer.answered.is_some());
-        let report = peer.and_then(|peer| peer.report);
-        report.is_some_and(|report| report.commit_wait >= TRIALS_AFTER)
+        let peer = records
+            .peers
+            .get(&leader)
+            .filter(|peer| peer.answered.is_some())?;
+        if id == leader {
+            let is_due = peer
+                .trial
+                .is_none_or(|(at, _)| at.elapsed() >= LEADER_TRIAL_INTERVAL);
+            return is_due.then_some(LEADER_TRIAL_BYTES);
+        }
+        let waits = peer
+            .report
+            .is_some_and(|report| report.commit_wait >= TRIALS_AFTER);
+        (waits || peer.has_failed_trial).then_some(TRIAL_PADDING.len())
     }
 }
 
@@ -167,9 +186,9 @@ pub(crate) fn report_from(work: &pb::MemberWork) -> WorkReport {
     }
 }
 
-/// Sends another follower a probe of an entry's size. It uses the snapshots' connection, which followers have no other use for:
+/// Sends another member a probe of an entry's size. It uses the snapshots' connection, which followers have no other use for:
 /// a trial that hangs must delay no vote and no heartbeat.
-pub(crate) async fn try_commit(core: Arc<RaftCore>, id: u64, addr: String) {
+pub(crate) async fn try_commit(core: Arc<RaftCore>, id: u64, addr: String, bytes: usize) {
     let Ok(mut client) = core.peers.client(&addr, ConnectionKind::Snapshot) else {
         return;
     };
@@ -177,7 +196,7 @@ pub(crate) async fn try_commit(core: Arc<RaftCore>, id: u64, addr: String) {
         cluster_name: core.config.cluster_name.clone(),
         from: core.id(),
         log: None,
-        padding: prost::bytes::Bytes::from_static(&TRIAL_PADDING),
+        padding: prost::bytes::Bytes::from_static(&TRIAL_PADDING[..bytes]),
     };
     let began = Instant::now();
     let health = match tokio::time::timeout(RESPONSE_DEADLINE, client.probe(request)).await {
@@ -188,7 +207,10 @@ pub(crate) async fn try_commit(core: Arc<RaftCore>, id: u64, addr: String) {
         }
     };
     let took = health.map(|health| began.elapsed() + Duration::from_micros(health.sync_micros));
-    core.work.records.lock().peers.entry(id).or_default().trial = took.map(|took| (Instant::now(), took));
+    let mut records = core.work.records.lock();
+    let peer = records.peers.entry(id).or_default();
+    peer.trial = took.map(|took| (Instant::now(), took));
+    peer.has_failed_trial = took.is_none();
 }
 
 impl RaftCore {
@@ -223,7 +245,8 @@ impl RaftCore {
         let is_hung = self.log.syncs().pending() >= HUNG_SYNC;
         let peers = self.config.peers.iter();
         let listed: BTreeMap<NodeId, String> = peers.map(|(id, addr)| (*id, addr.rpc.clone())).collect();
-        let difference = KnownMembers::of(&self.view.membership.load()).difference(&listed);
+        let membership = self.view.membership.load();
+        let difference = KnownMembers::of(&membership).difference(&listed);
 
         let mut guard = self.work.records.lock();
         let records = &mut *guard;
@@ -255,27 +278,37 @@ impl RaftCore {
             .max();
         let keeps_up = records.catch_up.observe(now, committed, applied, lag_max);
         let last = leadership.quorum_ok.then_some(metrics.last_log);
+        let trial_commit = majority_time(followers.filter_map(trial_time).collect(), voters.len());
+        // A size that reaches no member is no fault of the leader's.
+        let is_missed =
+            |id: &u64| responding(id).is_none_or(|peer| peer.has_failed_trial && trial_commit.is_some());
         let report = WorkReport {
             is_ready: keeps_up && voters.contains(&me) && !is_hung,
             entries_behind: committed
                 .filter(|_| !keeps_up)
                 .map_or(0, |index| index.saturating_sub(applied)),
             commit_wait: records.commit_wait.observe(now, last, own_commit),
-            trial_commit: majority_time(followers.filter_map(trial_time).collect(), voters.len()),
-            missed_leader: leader.filter(|id| *id != me && responding(id).is_none()),
+            trial_commit,
+            missed_leader: leader.filter(|id| *id != me && is_missed(id)),
             reached_followers: u32::try_from(reached.count()).unwrap_or(u32::MAX),
             callers,
             attached_as_leader: records.served.observe(now, callers.attached, waiting > Some(0)),
             is_rest_closed: records.is_rest_closed,
         };
         records.own = report;
+        // The list may have a member's newer address, so only one that does not lead to a living member is wrong.
+        let wrong_address = report.missed_leader.and_then(|id| {
+            let (listed, known) = (listed.get(&NodeId(id))?, &membership.get_node(&id)?.rpc);
+            (listed != known)
+                .then(|| format!("has the address {listed} for member {id}, which is at {known}"))
+        });
         // A member that catches up passes through old memberships.
-        records.peer_list_difference = difference.filter(|_| report.is_ready);
+        records.peer_list_difference = difference.or(wrong_address).filter(|_| report.is_ready);
         report
     }
 
     /// The reports of the voters that can count towards the next commit. A member of release 0.5.0 sends none, and counts while
-    /// it responds.
+    /// it responds and can read the log.
     fn ready_voters(&self, silent: &[NodeId]) -> BTreeMap<u64, Option<WorkReport>> {
         let own = self.observe_work();
         let (membership, age_max) = (self.raft_metrics().membership_config, self.answer_age_max());
@@ -290,8 +323,12 @@ impl RaftCore {
         let heard = membership.voter_ids().filter(|id| !silent.contains(&NodeId(*id)));
         let reports = heard.filter_map(|id| Some((id, report(id)?)));
         reports
-            .filter(|(_, report)| report.is_none_or(|report| report.is_ready))
+            .filter(|(_, report)| report.map_or(self.admits_last_release(), |report| report.is_ready))
             .collect()
+    }
+
+    fn admits_last_release(&self) -> bool {
+        self.view.state.load().feature_level <= LEVEL_MIN
     }
 
     /// For how long the leader has committed nothing, if that is a fault.
@@ -358,6 +395,8 @@ impl RaftHandle {
             let is_ready = is_committing && ready.contains_key(&id);
             let report = ready.get(&id).copied().flatten();
             let standing = MemberStanding {
+                is_outdated: version.as_deref() == Some(manifest_version(LEVEL_MIN))
+                    && !self.core.admits_last_release(),
                 version,
                 is_ready,
                 peer_list_difference: difference.clone().filter(|_| is_ready),

@@ -45,6 +45,8 @@ static LARGE_VALUE: [u8; 3000] = [0; 3000];
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum BrokenLinks {
     MtuOfLeader,
+    /// Only towards the followers, so no large request arrives, and no entry waits.
+    MtuOfIdleLeader,
     LeaderToWorkers,
     LeaderToOneWorker,
     /// No member can do better.
@@ -54,6 +56,7 @@ enum BrokenLinks {
 impl BrokenLinks {
     fn of(seed: u64) -> Option<Self> {
         match seed % 16 {
+            3 if seed % 32 == 19 => Some(Self::MtuOfIdleLeader),
             3 => Some(Self::MtuOfLeader),
             7 => Some(Self::LeaderToWorkers),
             11 => Some(Self::LeaderToOneWorker),
@@ -229,7 +232,8 @@ impl SlowRun {
         let (first, Leadership { mut term, .. }) = self.require_leader()?;
         self.break_links(broken, first);
         // The entry's outcome does not matter: the next leader may discard it.
-        let _large = testing::node(first).map(|node| node.propose(self.put(&LARGE_VALUE)));
+        let receiver = testing::node(first).filter(|_| broken != BrokenLinks::MtuOfIdleLeader);
+        let _large = receiver.map(|node| node.propose(self.put(&LARGE_VALUE)));
         if broken != BrokenLinks::MtuOfCoordinators {
             let until_ms = self.now_ms() + HANDOVER_MS;
             while self.leader().is_none_or(|(leader, _)| leader == first) {
@@ -259,6 +263,7 @@ impl SlowRun {
         let (coordinators, workers) = self.cluster.names();
         let faults = match broken {
             BrokenLinks::MtuOfLeader => vec![Fault::WrongMtu(leader, [coordinators, workers].concat())],
+            BrokenLinks::MtuOfIdleLeader => vec![Fault::WrongMtu(leader, coordinators.to_vec())],
             BrokenLinks::LeaderToWorkers => vec![Fault::Partial(leader, workers.to_vec())],
             BrokenLinks::LeaderToOneWorker => vec![Fault::Partial(leader, workers[..1].to_vec())],
             BrokenLinks::MtuOfCoordinators => {
