@@ -374,8 +374,9 @@ pub static ALIASES: [(&str, &OptionInfo); 2] = [
 ];
 
 /// The keys whose values are lists with commas. Other lists have semicolons, as in Flink.
-static COMMA_SEPARATED: [&ConfigOption<String>; 13] = [
+static COMMA_SEPARATED: [&ConfigOption<String>; 14] = [
     &KERBEROS_CONTEXTS,
+    &LOOPBACK_ALLOWED_USERS,
     &PERSISTENT_CATALOGS,
     &PLAN_DISABLED_RULES,
     &PYTHON_ARCHIVES,

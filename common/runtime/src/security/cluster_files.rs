@@ -52,7 +52,7 @@ pub(super) fn install(config: &Configuration) {
 
 /// What a path leads to.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
-pub enum ClusterFile {
+pub enum ClusterFileKind {
     #[error("in a coordinator's data directory")]
     RaftDirectory,
     #[error("in a cluster's snapshot storage")]
@@ -72,7 +72,7 @@ pub enum ClusterFile {
 )]
 pub struct ClusterFileError {
     pub path: PathBuf,
-    pub file: ClusterFile,
+    pub file: ClusterFileKind,
 }
 
 /// Checks one path, which need not exist.
@@ -88,7 +88,7 @@ pub fn check(path: &Path) -> Result<(), ClusterFileError> {
 pub struct ClusterFiles {
     /// By device and inode, so that a hard link counts.
     configured: HashMap<(u64, u64), &'static str>,
-    directories: HashMap<PathBuf, Option<ClusterFile>>,
+    directories: HashMap<PathBuf, Option<ClusterFileKind>>,
 }
 
 impl ClusterFiles {
@@ -128,19 +128,19 @@ impl ClusterFiles {
         refuse(path, self.file(path, metadata))
     }
 
-    fn file(&mut self, path: &Path, metadata: &Metadata) -> Option<ClusterFile> {
+    fn file(&mut self, path: &Path, metadata: &Metadata) -> Option<ClusterFileKind> {
         if let Some(key) = self.configured.get(&(metadata.dev(), metadata.ino())) {
-            return Some(ClusterFile::Configured(key));
+            return Some(ClusterFileKind::Configured(key));
         }
         let name = path.file_name()?;
         let is_secret = GENERATED_SECRETS.iter().any(|secret| name == *secret);
         match is_secret && path.with_file_name(GENERATED_AUTHORITY).exists() {
-            true => Some(ClusterFile::Generated),
+            true => Some(ClusterFileKind::Generated),
             false => self.directory(path.parent()?),
         }
     }
 
-    fn directory(&mut self, path: &Path) -> Option<ClusterFile> {
+    fn directory(&mut self, path: &Path) -> Option<ClusterFileKind> {
         if let Some(known) = self.directories.get(path) {
             return *known;
         }
@@ -149,10 +149,10 @@ impl ClusterFiles {
         let found = match real.filter(|real| real != path) {
             Some(real) => self.directory(&real),
             None if starts_with(&path.join(IDENTITY_FILE), IDENTITY_MAGIC) => {
-                Some(ClusterFile::RaftDirectory)
+                Some(ClusterFileKind::RaftDirectory)
             }
             None if starts_with(&path.join(MARK_FILE), MARK_TEXT.as_bytes()) => {
-                Some(ClusterFile::SnapshotStorage)
+                Some(ClusterFileKind::SnapshotStorage)
             }
             None => path.parent().and_then(|parent| self.directory(parent)),
         };
@@ -161,7 +161,7 @@ impl ClusterFiles {
     }
 }
 
-fn refuse(path: &Path, found: Option<ClusterFile>) -> Result<(), ClusterFileError> {
+fn refuse(path: &Path, found: Option<ClusterFileKind>) -> Result<(), ClusterFileError> {
     let path = || path.to_owned();
     found.map_or(Ok(()), |file| Err(ClusterFileError { path: path(), file }))
 }
@@ -218,14 +218,17 @@ mod tests {
         symlink("nowhere", at("data/broken")).unwrap();
         std::fs::hard_link(at("own.keytab"), at("data/hard.csv")).unwrap();
         for (path, expected) in [
-            ("raft", Some(ClusterFile::RaftDirectory)),
-            ("raft/new/deeper", Some(ClusterFile::RaftDirectory)),
-            ("data/missing/../../raft/new", Some(ClusterFile::RaftDirectory)),
-            ("data/log/1.wal", Some(ClusterFile::RaftDirectory)),
-            ("data/log/../identity", Some(ClusterFile::RaftDirectory)),
-            ("storage/cluster/backups", Some(ClusterFile::SnapshotStorage)),
-            ("data/token.csv", Some(ClusterFile::Generated)),
-            ("data/hard.csv", Some(ClusterFile::Configured("keytab"))),
+            ("raft", Some(ClusterFileKind::RaftDirectory)),
+            ("raft/new/deeper", Some(ClusterFileKind::RaftDirectory)),
+            (
+                "data/missing/../../raft/new",
+                Some(ClusterFileKind::RaftDirectory),
+            ),
+            ("data/log/1.wal", Some(ClusterFileKind::RaftDirectory)),
+            ("data/log/../identity", Some(ClusterFileKind::RaftDirectory)),
+            ("storage/cluster/backups", Some(ClusterFileKind::SnapshotStorage)),
+            ("data/token.csv", Some(ClusterFileKind::Generated)),
+            ("data/hard.csv", Some(ClusterFileKind::Configured("keytab"))),
             ("raft/../data/identity", None),
             ("data/client.pem", None),
             ("data/broken/output", None),

@@ -25,11 +25,7 @@ impl AllowedUsers {
     /// Names are looked up once, because a directory service could stall the threads that accept connections.
     fn parse(list: &str) -> Result<Self, SecurityError> {
         let mut uids = BTreeSet::new();
-        for item in list
-            .split([',', ';'])
-            .map(str::trim)
-            .filter(|item| !item.is_empty())
-        {
+        for item in list.split(',').map(str::trim).filter(|item| !item.is_empty()) {
             let unknown = || SecurityError::UnknownUser(item.to_owned());
             match item.strip_prefix('@') {
                 _ if item == "*" => return Ok(Self::All),
@@ -118,7 +114,7 @@ mod tests {
         let parse = AllowedUsers::parse;
         assert_eq!(parse("").unwrap(), AllowedUsers::Listed(BTreeSet::new()));
         assert_eq!(
-            parse("root, 4711;4712").unwrap(),
+            parse("root, 4711,4712").unwrap(),
             AllowedUsers::Listed([0, 4711, 4712].into())
         );
         assert_eq!(parse("4711, *").unwrap(), AllowedUsers::All);

@@ -8,7 +8,7 @@ use super::position::{FilePosition, FileSegment, PendingSegments};
 use super::segment_boundary::first_record;
 use super::segments::{file_of, id_of, stem_of};
 use super::stream::{TextStream, line_ends_of};
-use super::versions::Comparison;
+use super::versions::SuccessorComparison;
 use super::writer::WriterState;
 use crate::io_error;
 use holdfast_dataflow::connector::{ConnectorError, SplitState};
@@ -46,7 +46,7 @@ pub(super) struct FileSplit {
     /// Monitored files: what the file looked like when it was last found, and found to be the same.
     pub(super) found: Option<FileStat>,
     /// Monitored files that are gone: the last comparison with the next file of that name.
-    pub(super) successor: Option<Comparison>,
+    pub(super) successor: Option<SuccessorComparison>,
     /// Monitored files: what a scan has last compared with the gone files of its name, while it may still repeat one.
     pub(super) compared: Option<FileStat>,
     /// Monitored files: it may be the copy of one that is about to be emptied, and then it was read already.

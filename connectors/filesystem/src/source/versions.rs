@@ -18,13 +18,13 @@ const BACKUPS: &str = "backups of input files, which are not read";
 
 /// The comparison of a file with a gone file of its name.
 #[derive(Debug, Clone, Copy)]
-pub(super) struct Comparison {
+pub(super) struct SuccessorComparison {
     stat: FileStat,
     /// The length and the checksum of the compared rows.
     rows: (usize, u32),
 }
 
-impl Comparison {
+impl SuccessorComparison {
     /// Whether `rows` are those of the compared file, which may have grown, or have been touched or written again.
     fn is_continued_by(&self, rows: &[u8]) -> bool {
         let (bytes, checksum) = self.rows;
@@ -178,7 +178,7 @@ impl TextFileReader {
         let is_searched = found.stat.size > SEARCHED_BYTES as u64;
         let is_judged = is_repetition || is_later_file || is_searched;
         let split = &mut self.splits[index];
-        split.successor = Some(Comparison {
+        split.successor = Some(SuccessorComparison {
             stat: found.stat,
             rows: (text.len(), crc32c::crc32c(&text)),
         });
