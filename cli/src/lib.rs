@@ -1,7 +1,7 @@
 //! The command line of `holdfast`. It parses the arguments and dispatches to a command or a server.
 //!
-//! A module imports only those below it: `zookeeper`, `commands` and `server`, `shell`, `client`, `setup`, `output`,
-//! `args`, `error`.
+//! A module imports only those below it: `zookeeper`, `commands` and `server`, `shell`, `client`, `machine`, `setup`,
+//! `output`, `args`, `error`.
 
 /// `eprintln!` that ignores a closed standard error. A panic would end the supervisor, and leave its cluster unsupervised.
 /// In a server, the line goes through the log's queue.
@@ -17,6 +17,7 @@ mod args;
 mod client;
 mod commands;
 mod error;
+mod machine;
 mod output;
 mod server;
 mod setup;
@@ -53,6 +54,7 @@ pub fn main() -> ExitCode {
         CliCommand::Drill(args) => commands::drill::drill(args),
         CliCommand::Completions { shell } => Ok(commands::shell_help::completions(*shell)),
         CliCommand::Man { dir } => commands::shell_help::man(dir),
+        CliCommand::ProbeStorage(args) => machine::probe_storage(args),
         CliCommand::Version => {
             print(&commands::version::line());
             Ok(Exit::Ok)
@@ -89,6 +91,10 @@ async fn run(command: &CliCommand) -> Result<Exit, CliError> {
         CliCommand::Up(args) => up::up(args).await,
         CliCommand::Down(args) => up::down(args).await,
         CliCommand::Supervise(args) => up::supervise(args).await,
+        CliCommand::Init(args) => machine::init(args).await,
+        CliCommand::Join(args) => machine::join(args).await,
+        CliCommand::Connect(args) => machine::connect(args).await,
+        CliCommand::Key(command) => commands::key::key(command).await,
         CliCommand::Run(args) => commands::run::run(args).await,
         CliCommand::Sql(args) => commands::sql::sql(args).await,
         CliCommand::Jobs(target) => jobs::jobs(target).await,
@@ -124,6 +130,7 @@ async fn run(command: &CliCommand) -> Result<Exit, CliError> {
         | CliCommand::Example { .. }
         | CliCommand::Completions { .. }
         | CliCommand::Man { .. }
+        | CliCommand::ProbeStorage(_)
         | CliCommand::Version => Err(CliError::error(
             "internal error: this command is dispatched without a runtime",
         )),

@@ -37,7 +37,7 @@ impl Addresses {
     /// Of this coordinator, with its number.
     pub(crate) fn read(config: &Configuration) -> Result<(NodeId, Self), CoordinatorError> {
         let (id, own) = validation::own_entry(config)?;
-        let rest_host = validation::advertised(config, &options::REST_ADDRESS, &options::REST_BIND_ADDRESS)?;
+        let rest_host = config.get(&options::REST_ADDRESS)?;
         let rest = (rest_host, config.get(&options::REST_PORT)?);
         // Without a configured REST host, the RPC host is advertised, because the default, `127.0.0.1`, would point others at
         // themselves.
@@ -81,6 +81,15 @@ impl Addresses {
         };
         Ok((id, addresses))
     }
+}
+
+/// The `host:port`s that a coordinator binds for RPC and for REST.
+///
+/// # Errors
+/// If a setting is missing or invalid.
+pub fn bind_addresses(config: &Configuration) -> Result<(String, String), CoordinatorError> {
+    let (_, addresses) = Addresses::read(config)?;
+    Ok((addresses.rpc.address, addresses.rest.address))
 }
 
 impl BindAddress {
@@ -239,11 +248,9 @@ mod tests {
 
     #[test]
     fn every_address_of_a_machine_is_bound_and_not_advertised() {
-        let error = read(&[("rest.address", "0.0.0.0")]).unwrap_err().to_string();
-        assert!(
-            error.contains("'rest.address'") && error.contains("'rest.bind-address'"),
-            "{error}"
-        );
+        let wildcard = read(&[("rest.address", "0.0.0.0")]).unwrap();
+        assert_eq!(wildcard.rest.address, "0.0.0.0:8081");
+        assert_eq!(wildcard.peers[&NodeId(1)].rest, "c1:8081");
         let listed = [("high-availability.raft.peers", "1@0.0.0.0:7101")];
         let error = read(&listed).unwrap_err().to_string();
         assert!(error.contains("'jobmanager.bind-host'"), "{error}");

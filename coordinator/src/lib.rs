@@ -20,6 +20,7 @@ mod storage_watch;
 pub mod timeline;
 mod warnings;
 
+pub use addresses::bind_addresses;
 pub use api_deps::{ApiDeps, ServeApi};
 pub use describer::FunctionDescriber;
 pub use run::{CoordinatorError, run};

@@ -78,6 +78,7 @@ pub struct WorkerHardware {
     pub certificate_expires_ms: Option<UnixMillis>,
     /// The log lines that it has dropped since its standard error last caught up.
     pub log_lines_dropped: u64,
+    pub security: holdfast_runtime::security::exposure::ProcessSecurity,
 }
 
 /// A job's attempt as its workers report it.

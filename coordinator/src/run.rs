@@ -33,7 +33,6 @@ use holdfast_raft::FatalError;
 use holdfast_raft::{RaftConfig, RaftHandle, RaftNode, StartError, was_started};
 use holdfast_storage::StorageError;
 use holdfast_zookeeper::{EmbeddedDeps, EmbeddedZooKeeper, ZooKeeperError};
-use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::watch;
@@ -340,10 +339,7 @@ impl CoordinatorSettings {
     fn read(config: &Configuration, random: &SharedRandom) -> Result<Self, CoordinatorError> {
         let (id, addresses) = Addresses::read(config)?;
         let (heartbeat_interval, heartbeat_timeout) = validation::heartbeats(config)?;
-        let data_dir = config.get_optional(&options::STORAGE_DIR)?.map_or_else(
-            || PathBuf::from(format!("./holdfast-data/coordinator-{id}")),
-            PathBuf::from,
-        );
+        let data_dir = validation::data_dir(config)?;
         Ok(Self {
             raft: RaftConfig {
                 id,

@@ -74,10 +74,10 @@ impl SnapshotStore {
         Ok(())
     }
 
-    /// Keeps other users from the cluster's local directory. Its group keeps its access, and so do all users if the umask lets
-    /// them write, because the cluster's processes may have different users.
-    async fn make_private(&self, mark: &str) {
-        let Some(mut directory) = self.file_of(mark) else {
+    /// Keeps other users from the local directory that has this object. Its group keeps its access, and so do all users if the
+    /// umask lets them write, because the cluster's processes may have different users.
+    pub(crate) async fn make_private(&self, object: &str) {
+        let Some(mut directory) = self.file_of(object) else {
             return;
         };
         directory.pop();

@@ -212,7 +212,7 @@ fn read(path: &Path) -> Result<String> {
 }
 
 /// Writes a new file for this user alone, and any file in one step: running processes read the file at any moment.
-fn replace(path: &Path, text: &str) -> Result<()> {
+pub(crate) fn replace(path: &Path, text: &str) -> Result<()> {
     let temporary = path.with_extension(format!("{}.tmp", std::process::id()));
     let write = || {
         let mut file = std::fs::File::options()

@@ -10,6 +10,7 @@ use crate::supervisor::SupervisorHandle;
 use crate::{Console, IoContext, Result, health};
 use holdfast_common::config::{Configuration, options};
 use std::path::{Path, PathBuf};
+use std::process::Stdio;
 use tokio::sync::watch;
 
 /// A cluster that is laid out and holds its ports, but does not run yet.
@@ -46,6 +47,29 @@ pub struct StartOptions {
 pub fn create_dir(dir: &Path) -> Result<PathBuf> {
     std::fs::create_dir_all(dir).io_context(|| format!("failed to create {}", dir.display()))?;
     std::fs::canonicalize(dir).io_context(|| format!("failed to access {}", dir.display()))
+}
+
+/// The command of a directory's background supervisor, and the log file that receives its output.
+///
+/// # Errors
+/// If the log file cannot be opened.
+pub fn supervisor_command(dir: &Path) -> Result<(tokio::process::Command, PathBuf)> {
+    let log_dir = dir.join("log");
+    std::fs::create_dir_all(&log_dir).io_context(|| format!("failed to create {}", log_dir.display()))?;
+    let log_path = log_dir.join("supervisor.log");
+    let log = std::fs::File::options()
+        .create(true)
+        .append(true)
+        .open(&log_path)
+        .io_context(|| format!("failed to open {}", log_path.display()))?;
+    let second = log
+        .try_clone()
+        .io_context(|| "failed to duplicate the log file's descriptor")?;
+    let binary = std::env::current_exe().io_context(|| "failed to find the path of this executable")?;
+    let mut command = tokio::process::Command::new(binary);
+    command.arg("supervise").arg("--dir").arg(dir);
+    command.stdin(Stdio::null()).stdout(log).stderr(second);
+    Ok((command, log_path))
 }
 
 /// Starts the processes of a layout, without waiting for them. The caller holds the directory's lock and the ports.

@@ -139,11 +139,13 @@ pub fn shared_by_all(base: &Configuration) -> Result<Configuration> {
 
 /// Keys whose values `up` decides for each process, and whose they are.
 #[must_use]
-pub fn per_process_keys() -> [(&'static str, &'static str); 21] {
+pub fn per_process_keys() -> [(&'static str, &'static str); 23] {
     [
         (options::RAFT_ID.info.key, "coordinator"),
         (options::RAFT_PEERS.info.key, "coordinator"),
         (options::RAFT_REST_PEERS.info.key, "coordinator"),
+        (options::RAFT_VOTERS.info.key, "coordinator"),
+        (options::RAFT_MEMBERS_FILE.info.key, "worker"),
         (options::STORAGE_DIR.info.key, "coordinator"),
         (options::JOBMANAGER_ADDRESS.info.key, "coordinator"),
         (options::JOBMANAGER_PORT.info.key, "coordinator"),

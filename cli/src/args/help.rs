@@ -8,6 +8,7 @@ use std::fmt::Write;
 /// The headings of `--help`, each with its commands. `tests/released/interface.py` finds a heading by its last word.
 pub(super) const GROUPS: &[(&str, &[&str])] = &[
     ("Local cluster commands", &["up", "down", "example", "drill"]),
+    ("Machine commands", &["init", "join", "connect", "key"]),
     (
         "Job commands",
         &[
@@ -48,6 +49,14 @@ const EXAMPLES: &[&str] = &[
     "up --detach",
     "up --job examples/flights.sql",
     "down",
+    "init --storage s3://bucket/holdfast",
+    "join 10.0.0.1 --token-file join.token",
+    "join 10.0.0.1 --token-file join.token --replace 10.0.0.3",
+    "connect 10.0.0.1 --token-file admin.token",
+    "key create /etc/holdfast/keys",
+    "key add",
+    "key add --token-file join.token",
+    "key retire",
     "example .",
     "drill leader --runs 3",
     "drill worker --state 1gb --report drill.html",

@@ -5,7 +5,9 @@ mod cluster;
 mod drill;
 mod help;
 mod jobs;
+mod key;
 mod lifecycle;
+mod machine;
 mod monitoring;
 mod takeover;
 #[cfg(test)]
@@ -17,7 +19,9 @@ pub use cluster::*;
 pub use drill::*;
 pub use help::definition;
 pub use jobs::*;
+pub use key::*;
 pub use lifecycle::*;
+pub use machine::*;
 pub use monitoring::*;
 pub use takeover::*;
 pub use zookeeper::*;
@@ -43,8 +47,17 @@ pub struct Cli {
 pub enum CliCommand {
     /// Start a local cluster of coordinator and worker processes
     Up(UpArgs),
-    /// Stop a local cluster: workers, then followers, then the leader
+    /// Stop a local cluster, or the processes of a machine's directory
     Down(DirArgs),
+    /// Start a cluster on its first machine, and print how to join
+    Init(InitArgs),
+    /// Add this machine to a cluster, or replace a dead one
+    Join(JoinArgs),
+    /// Remember a cluster and its token for this user's later commands
+    Connect(ConnectArgs),
+    /// Create or rotate a cluster's key
+    #[command(subcommand)]
+    Key(KeyCommand),
     /// Write example scripts and their data, a year of flights, into DIR/examples
     Example {
         /// Target directory; created if it is missing
@@ -137,6 +150,9 @@ pub enum CliCommand {
     /// The background supervisor of `up --detach`
     #[command(hide = true)]
     Supervise(SuperviseArgs),
+    /// The storage check of `init` and `join`
+    #[command(hide = true)]
+    ProbeStorage(ProbeStorageArgs),
 }
 
 /// The output format.
@@ -151,7 +167,8 @@ pub enum OutputFormat {
 /// The cluster to connect to, and the output format.
 #[derive(Debug, Clone, Args)]
 pub struct ClusterTarget {
-    /// Directory of a cluster that `up` started [default: ./holdfast-data]
+    /// Directory of a cluster that `up`, `init` or `join` started [default: ./holdfast-data, else the cluster of `connect`,
+    /// else that of /etc/holdfast]
     #[arg(long, value_name = "DIR")]
     pub dir: Option<PathBuf>,
     /// REST addresses of coordinators, separated by commas [default: HOLDFAST_REST, if it is set]

@@ -1,13 +1,15 @@
-//! Which coordinators a command talks to: flag, directory, environment, or the default directory.
+//! Which coordinators a command talks to: those of a flag, the environment, the default directory, `connect` or the package.
 
 use crate::args::{ClusterTarget, DEFAULT_DIR};
 use crate::error::CliError;
+use crate::machine::{self, RememberedCluster};
 use crate::setup::config::load_file;
-use holdfast_common::config::Configuration;
+use holdfast_common::config::{Configuration, options};
 use holdfast_local::files::{ClusterLayout, layout_path, read_json};
 use holdfast_rest::client::{
     CLIENT_CONFIG_VARIABLE, RestClient, RestCredentials, UnreachableWarning, configured_token,
 };
+use holdfast_runtime::security::keys::KeyRing;
 use holdfast_runtime::security::{Endpoint, read_tokens};
 use holdfast_runtime::tls::TlsContext;
 use std::path::{Path, PathBuf};
@@ -16,7 +18,7 @@ use std::path::{Path, PathBuf};
 pub const REST_VARIABLE: &str = "HOLDFAST_REST";
 
 #[derive(Debug, thiserror::Error)]
-enum InvalidRestAddress {
+pub(crate) enum InvalidRestAddress {
     #[error("invalid REST address '{0}'; expected http://host:port")]
     Malformed(String),
     #[error("no REST address was given; expected http://host:port[,…]")]
@@ -64,14 +66,44 @@ pub fn connect(target: &ClusterTarget) -> Result<RestClient, CliError> {
     match source(target, std::env::var(REST_VARIABLE).ok()) {
         AddressSource::Addresses(text) => {
             let addresses = parse_addresses(&text).map_err(CliError::invalid)?;
-            Ok(RestClient::new(
-                addresses,
-                environment_credentials(text.contains("https://"))?,
-            ))
+            let is_known = |cluster: &RememberedCluster| addresses.iter().all(|a| cluster.addresses.contains(a));
+            let remembered = default_cluster().ok().flatten().filter(is_known);
+            let credentials = match remembered {
+                Some(cluster) if !has_token_variable() && variable(CLIENT_CONFIG_VARIABLE).is_none() => cluster.credentials()?,
+                _ => environment_credentials(text.contains("https://"))?,
+            };
+            Ok(RestClient::new(addresses, credentials))
         }
-        AddressSource::Directory(dir) => Ok(holdfast_local::connect::client(&dir)?),
+        AddressSource::Directory(dir) => {
+            let remembered = match target.dir {
+                Some(_) => RememberedCluster::of_directory(&dir)?,
+                None => default_cluster()?,
+            };
+            match remembered {
+                Some(cluster) if has_token_variable() => Ok(cluster.client(environment_credentials(true)?)),
+                Some(cluster) if cluster.is_worker_only() => Err(CliError::error(
+                    "this machine has only a token for workers: run `holdfast connect HOST --token-file admin.token`, or set \
+                     HOLDFAST_TOKEN_FILE",
+                )),
+                Some(cluster) => cluster.credentials().map(|credentials| cluster.client(credentials)),
+                None => Ok(holdfast_local::connect::client(&dir)?),
+            }
+        }
     }
     .map(|client| client.on_unreachable(warn_unreachable))
+}
+
+/// The cluster of a command that names none. `None` leaves it to the default directory's local cluster.
+fn default_cluster() -> Result<Option<RememberedCluster>, CliError> {
+    let dir = Path::new(DEFAULT_DIR);
+    if !dir.exists() {
+        return RememberedCluster::of_user()?
+            .map_or_else(RememberedCluster::of_package, |cluster| Ok(Some(cluster)));
+    }
+    match RememberedCluster::of_directory(dir)? {
+        Some(cluster) if cluster.is_worker_only() => Ok(RememberedCluster::of_user()?.or(Some(cluster))),
+        found => Ok(found),
+    }
 }
 
 fn warn_unreachable(warning: UnreachableWarning<'_>) {
@@ -85,7 +117,7 @@ fn warn_unreachable(warning: UnreachableWarning<'_>) {
 }
 
 /// `http://host:port`, `https://host:port` or `host:port`, separated by commas.
-fn parse_addresses(text: &str) -> Result<Vec<String>, InvalidRestAddress> {
+pub(crate) fn parse_addresses(text: &str) -> Result<Vec<String>, InvalidRestAddress> {
     let mut addresses = Vec::new();
     for part in text.split(',').map(str::trim).filter(|p| !p.is_empty()) {
         let bare = part
@@ -112,13 +144,33 @@ const TOKEN_VARIABLE: &str = "HOLDFAST_TOKEN";
 
 const TOKEN_FILE_VARIABLE: &str = "HOLDFAST_TOKEN_FILE";
 
+fn variable(name: &str) -> Option<String> {
+    std::env::var(name).ok().filter(|value| !value.is_empty())
+}
+
+fn has_token_variable() -> bool {
+    variable(TOKEN_VARIABLE)
+        .or_else(|| variable(TOKEN_FILE_VARIABLE))
+        .is_some()
+}
+
 /// The credentials for a cluster that is named by its addresses.
 fn environment_credentials(is_https: bool) -> Result<RestCredentials, CliError> {
-    let variable = |name| std::env::var(name).ok().filter(|value| !value.is_empty());
     let config = match variable(CLIENT_CONFIG_VARIABLE) {
         Some(file) => load_file(Path::new(&file))?.config,
         None => Configuration::new(),
     };
+    let keys = match (variable(TOKEN_VARIABLE), variable(TOKEN_FILE_VARIABLE)) {
+        (Some(token), _) => KeyRing::parse(&token).ok(),
+        (None, Some(file)) => KeyRing::read(Path::new(&file)).ok(),
+        (None, None) if config.is_set(options::KEY_FILE.info.key) => {
+            return Ok(RestCredentials::from_config(&config)?);
+        }
+        (None, None) => None,
+    };
+    if let Some(keys) = keys {
+        return machine::credentials(&keys, &config);
+    }
     let token = match (variable(TOKEN_VARIABLE), variable(TOKEN_FILE_VARIABLE)) {
         (Some(token), _) => Some(token.trim().to_owned()),
         (None, Some(file)) => read_tokens(TOKEN_FILE_VARIABLE, &file)?.into_iter().next(),

@@ -3,6 +3,8 @@
 use crate::args::ConfigCheckArgs;
 use crate::error::CliError;
 use crate::output::console::print;
+use crate::server::open_ports::{open_ports, refusal};
+use crate::server::{ServerRole, own_address};
 use crate::setup::config::load_coordinator;
 use holdfast_common::config::peers::{TWO_MEMBERS, TWO_MEMBERS_ADVICE};
 use holdfast_common::config::{Configuration, options, validation};
@@ -31,6 +33,16 @@ pub fn check(args: &ConfigCheckArgs) -> Result<Exit, CliError> {
     for warning in loaded.news().iter().chain(&warnings) {
         notify!("{warning}");
     }
+    let roles = [ServerRole::Coordinator, ServerRole::Worker].into_iter();
+    let open = Vec::from_iter(
+        roles.filter_map(|role| open_ports(role, &own_address::completed(role, &loaded.config).ok()?)),
+    );
+    if !open.is_empty() && !loaded.config.get(&options::INSECURE)? {
+        notify!(
+            "warning: a new cluster does not start: {}",
+            refusal(&open.join(" and "))
+        );
+    }
     for warning in membership_warnings(&loaded.config) {
         notify!("warning: {warning}");
     }
@@ -40,7 +52,8 @@ pub fn check(args: &ConfigCheckArgs) -> Result<Exit, CliError> {
     let missing = validation::missing(&loaded.config);
     if missing == [options::RAFT_ID.info.key] {
         notify!(
-            "the configuration is complete for a worker; a coordinator also needs {}",
+            "the configuration is complete for a worker; a coordinator also needs {}, unless just one of the peers is on \
+             its machine",
             options::RAFT_ID.info.key
         );
     } else if !missing.is_empty() {
@@ -59,7 +72,11 @@ pub fn check(args: &ConfigCheckArgs) -> Result<Exit, CliError> {
 
 /// The membership is known on the machine of a coordinator that has run.
 fn membership_warnings(config: &Configuration) -> Vec<String> {
-    let Ok(listed) = validation::peers(config) else {
+    // The peers of a machine that has joined are the members of that moment.
+    let (Ok(listed), false) = (
+        validation::peers(config),
+        config.is_set(options::RAFT_VOTERS.info.key),
+    ) else {
         return Vec::new();
     };
     let key = options::RAFT_PEERS.info.key;

@@ -10,6 +10,7 @@ pub mod example;
 pub mod explain;
 pub mod features;
 pub mod jobs;
+pub mod key;
 mod leftovers;
 pub mod lifecycle;
 pub mod logs;

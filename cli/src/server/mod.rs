@@ -3,6 +3,8 @@
 
 mod address_discovery;
 mod key_rotation;
+pub(crate) mod open_ports;
+pub(crate) mod own_address;
 mod yarn;
 
 use crate::args::{CoordinatorArgs, ProcessArgs};
@@ -83,6 +85,7 @@ pub(crate) fn run(
         true => with_container(role, &loaded.config)?,
         false => with_pod(role, &loaded.config)?,
     };
+    let config = &own_address::completed(role, config)?;
     holdfast_runtime::kerberos::install(config).map_err(CliError::invalid)?;
     init_log(config)?;
     tracing::info!("starting {}", crate::commands::version::line().trim_end());
@@ -215,7 +218,7 @@ fn raise_open_files() {
 async fn serve(
     role: ServerRole,
     config: &Configuration,
-    shutdown: impl Future<Output = ()> + Send + 'static,
+    mut shutdown: impl Future<Output = ()> + Send + Unpin + 'static,
 ) -> Result<Exit, CliError> {
     reject_second_cluster(config).await?;
     let own_address = || {
@@ -225,6 +228,13 @@ async fn serve(
             .filter(|ip| !ip.is_loopback())
     };
     address_discovery::begin(config, role == ServerRole::Coordinator, own_address);
+    tokio::select! {
+        admitted = open_ports::admit(role, config) => admitted?,
+        () = &mut shutdown => return Ok(Exit::Ok),
+    }
+    if role == ServerRole::Coordinator && config.is_set(options::RAFT_VOTERS.info.key) {
+        tokio::spawn(crate::machine::apply_as_voter(config.clone()));
+    }
     let registry = connectors(config);
     let clock = Arc::new(SystemClock);
     let random = Arc::new(SystemRandom);

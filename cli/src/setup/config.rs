@@ -102,7 +102,7 @@ pub fn load_file(path: &Path) -> Result<Loaded, CliError> {
     validated(&parsed.entries, parsed.errors)
 }
 
-pub(super) fn validated(entries: &[Entry], mut errors: Vec<LoadError>) -> Result<Loaded, CliError> {
+pub(crate) fn validated(entries: &[Entry], mut errors: Vec<LoadError>) -> Result<Loaded, CliError> {
     let (loaded, invalid) = assemble(entries);
     // What is rejected counts as not set, and what belongs to it may only seem wrong then.
     let family = |key: &str| key.split('.').next().unwrap_or_default().to_owned();

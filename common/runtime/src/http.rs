@@ -66,7 +66,7 @@ impl Service<Uri> for HttpDialer {
                 None => connecting.await?.into_inner(),
             };
             Ok(TokioIo::new(match tls {
-                Some(tls) => tls.connect(host, tcp).await?,
+                Some(tls) => tls.connect_to_coordinator(host, tcp).await?,
                 None => NetStream::Tcp(tcp),
             }))
         })

@@ -11,6 +11,7 @@ pub mod allocator;
 mod blocking;
 pub mod external_http;
 mod grpc;
+mod grpc_server;
 pub mod host;
 mod http;
 pub mod hung_calls;
@@ -30,7 +31,8 @@ pub mod tls;
 
 pub use address_book::AddressBook;
 pub use blocking::{BlockingError, ThreadQuota, background, blocking, blocking_on};
-pub use grpc::{channel, channel_with, incoming};
+pub use grpc::{channel, channel_with};
+pub use grpc_server::{AuthorizedRoutes, incoming};
 pub use http::HttpDialer;
 pub use net::{
     BoundListener, BoxFuture, ByteStream, Listener, NetStream, SimulatedListener, SimulatedStream,

@@ -161,6 +161,11 @@ const SYNONYMS: &[(&str, &[&str], &str)] = &[
         &["filesystem", "jobmanager", "memory", "heap"],
         "hashmap",
     ),
+    (
+        "high-availability.type",
+        &["org.apache.flink.kubernetes.highavailability.KubernetesHaServicesFactory"],
+        "kubernetes",
+    ),
     // The values of its former name, `cluster.evenly-spread-out-slots`.
     ("taskmanager.load-balance.mode", &["true"], "SLOTS"),
     ("taskmanager.load-balance.mode", &["false"], "NONE"),

@@ -56,8 +56,10 @@ options! {
     KUBERNETES_SERVICE: String = "high-availability.kubernetes.service", Some("holdfast-coordinator"), Process, "DNS name of the coordinators' headless Service, with or without its namespace. Their StatefulSet has the same name as the Service.";
     KUBERNETES_IDS: String = "high-availability.kubernetes.ids", Some("1,2,3"), Process, "The ids of the coordinators in pods 0, 1, 2 and so on.";
     CLUSTER_NAME: String = "high-availability.cluster-id", Some("holdfast"), Process, "Name of the cluster. Coordinators and workers of different names refuse each other.";
-    RAFT_ID: u64 = "high-availability.raft.id", None, Process, "Required for a coordinator: its id, a number above 0. A coordinator that has lost its disk rejoins under its id only after `holdfast members replace`.", Numbers(1, u64::MAX);
+    RAFT_ID: u64 = "high-availability.raft.id", None, Process, "A coordinator's id, a number above 0; by default that of the one entry of `high-availability.raft.peers` at an address of its machine. A coordinator that has lost its disk rejoins under its id only after `holdfast members replace`.", Numbers(1, u64::MAX);
     RAFT_PEERS: String = "high-availability.raft.peers", None, Process, "Required. The first members, the same list on every coordinator: `1@host:port,2@host:port,3@host:port` (RPC addresses). Workers use it to find the coordinators.";
+    RAFT_VOTERS: u32 = "high-availability.raft.voters", None, Process, "Set by `holdfast init` and `holdfast join`: the number of voters that the cluster grows to. A coordinator with this key asks the leader to add it.", Numbers(1, 9);
+    RAFT_MEMBERS_FILE: String = "high-availability.raft.members-file", None, Process, "A file in which a worker keeps the coordinators' addresses, so that it finds the cluster after all of `high-availability.raft.peers` have been replaced.";
     RAFT_REST_PEERS: String = "high-availability.raft.rest-peers", None, Process, "REST addresses of the first members, `1@host:port,2@host:port,3@host:port`, for forwarding requests to the leader. By default the host of each one's RPC address with this coordinator's `rest.port`.";
     RAFT_PROFILE: String = "high-availability.raft.profile", Some("adaptive"), Process, "The shortest election timeouts; they grow with the measured sync and round-trip times. With `standard` an election begins about 60 ms after the leader's process has died, or after 0.8 to 0.9 s without a heartbeat; `fast`: 45 ms, or 0.4 to 0.45 s; `relaxed`: 170 ms, or 3.2 to 3.6 s. Heartbeats are sent every 25, 15 and 100 ms. `adaptive` is `standard`, but waits only 0.3 to 0.35 s while heartbeats have been punctual. Set the same value on all coordinators.", Words(&["adaptive", "standard", "fast", "relaxed"], "");
     RAFT_LOG_STORE: String = "high-availability.raft.log-store", Some("raft-log"), Process, "The store of the Raft log: `raft-log`, or `rocksdb` or `sled` in a binary that was built with that feature.";
@@ -70,9 +72,9 @@ options! {
     JOBMANAGER_PORT: u16 = "jobmanager.rpc.port", Some("6123"), Process, "Port of a coordinator's RPC.";
     JOBMANAGER_BIND_HOST: String = "jobmanager.bind-host", None, Process, "Address that a coordinator's RPC binds if others connect to another: `0.0.0.0` for all of the machine's, as in a container. Flink: all of them by default.";
     JOBMANAGER_BIND_PORT: u16 = "jobmanager.rpc.bind-port", None, Process, "Port that a coordinator's RPC binds if others connect to another.";
-    REST_ADDRESS: String = "rest.address", Some("127.0.0.1"), Process, "Address at which others reach a coordinator's REST interface. It is bound, too, unless `rest.bind-address` names another.";
+    REST_ADDRESS: String = "rest.address", Some("127.0.0.1"), Process, "Address at which others reach a coordinator's REST interface. It is bound, too, unless `rest.bind-address` names another. With `security.key-file`, by default the host of its entry in `high-availability.raft.peers`. `0.0.0.0` means `rest.bind-address`.";
     REST_PORT: u16 = "rest.port", Some("8081"), Process, "Port of a coordinator's REST interface.";
-    REST_BIND_ADDRESS: String = "rest.bind-address", None, Process, "Address that a coordinator's REST interface binds if it is not `rest.address`: `0.0.0.0` for all of the machine's. Without tokens or client certificates, any client that reaches it can submit and cancel jobs.";
+    REST_BIND_ADDRESS: String = "rest.bind-address", None, Process, "Address that a coordinator's REST interface binds if it is not `rest.address`: `0.0.0.0` for all of the machine's.";
     REST_BIND_PORT: u16 = "rest.bind-port", None, Process, "Port that a coordinator's REST interface binds if it is not `rest.port`.";
     REST_ALLOWED_HOSTS: String = "rest.allowed-hosts", None, Process, "Names by which clients may reach REST, separated by commas, besides IP addresses, `localhost` and the coordinators' configured names; `*` for all. Without it, REST on loopback with neither tokens nor TLS refuses other names, against DNS rebinding, and otherwise all names are accepted.";
     WEB_SUBMIT: bool = "web.submit.enable", Some("true"), Process, "Whether the web page runs scripts. As in Flink, other clients of REST are not affected: tokens decide what they may do.";
@@ -122,7 +124,7 @@ options! {
 
     // Workers
     TM_RESOURCE_ID: String = "taskmanager.resource-id", None, Process, "The worker's name. By default each start generates a random one.";
-    TM_HOST: String = "taskmanager.host", Some("127.0.0.1"), Process, "Address at which other workers reach a worker for data. It is bound, too, unless `taskmanager.bind-host` names another.";
+    TM_HOST: String = "taskmanager.host", Some("127.0.0.1"), Process, "Address at which other workers reach a worker for data. It is bound, too, unless `taskmanager.bind-host` names another. With `security.key-file`, by default the address from which it reaches the coordinators. `0.0.0.0` means `taskmanager.bind-host`.";
     TM_NODE: String = "taskmanager.node-id", None, Process, "The machine that a worker runs on; by default the host of `taskmanager.host`. A slot's standby is on another node if possible. On Kubernetes and YARN it is set for you.";
     TM_ZONE: String = "taskmanager.zone", None, Process, "The availability zone of a worker. A job runs in one zone if it fits, and its standbys go to another.";
     TM_HEALTH_PORT: u16 = "taskmanager.health.port", None, Process, "Port at which a worker answers `GET /health` in plain HTTP, on the address that it binds for data: 200 while it is attached to a leader, otherwise 503. Off unless it is set.", Numbers(1, 65_535);
@@ -326,6 +328,8 @@ options! {
     S3_STS_REGION: String = "s3.assumed.role.sts.endpoint.region", None, Process, "The region of STS; otherwise `s3.endpoint.region`, or the environment's.";
 
     // Security
+    KEY_FILE: String = "security.key-file", None, Process, "The file with the cluster key, `join.token`; a worker's may be `worker.token`. It turns on TLS for RPC, data and REST, and the REST tokens. Each process issues its own certificates, unless `security.ssl.*.enabled` names others. Not in Flink.";
+    INSECURE: bool = "security.insecure", Some("false"), Process, "Lets the process open unprotected ports beyond loopback, so that anyone who reaches them controls the cluster. With `security.key-file`, its ports accept both TLS and plain text. Not in Flink.";
     SSL_INTERNAL: bool = "security.ssl.internal.enabled", Some("false"), Process, "Mutual TLS between all coordinators and workers.";
     SSL_INTERNAL_KEYSTORE: String = "security.ssl.internal.keystore", None, Process, "The certificate and key that a process presents to the others: PEM, PKCS#12 or JKS.";
     SSL_INTERNAL_KEYSTORE_PASSWORD: String = "security.ssl.internal.keystore-password", None, Process, "Password of the keystore.";

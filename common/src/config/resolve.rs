@@ -1,6 +1,13 @@
 //! Resolves a setting to its canonical key and value, wherever it is written: in a file, a variable, a flag, or a job's `SET`.
 
-use super::{ConfigError, Configuration, Scope, allowed, bad_value, flink, hadoop, options};
+use super::address::is_unspecified;
+use super::{ConfigError, ConfigOption, Configuration, Scope, allowed, bad_value, flink, hadoop, options};
+
+/// The keys of advertised hosts, each with the key of what is bound.
+static BIND_OPTIONS: [(&ConfigOption<String>, &ConfigOption<String>); 2] = [
+    (&options::REST_ADDRESS, &options::REST_BIND_ADDRESS),
+    (&options::TM_HOST, &options::TM_BIND_HOST),
+];
 
 /// The outcome for a valid setting.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -28,7 +35,12 @@ pub fn resolve(key: &str, value: &str) -> Result<Resolution, ConfigError> {
         };
         (info.check)(&value).map_err(|error| bad_value(info, &value, &error))?;
         let value = info.allowed.check(info.key, &value)?;
-        let key = info.key.to_owned();
+        // No process connects to a wildcard address, so it can only mean what to bind.
+        let bind = BIND_OPTIONS
+            .iter()
+            .find(|(advertised, _)| advertised.info.key == info.key);
+        let bind = bind.filter(|_| is_unspecified(&value));
+        let key = bind.map_or(info.key, |(_, bind)| bind.info.key).to_owned();
         return Ok(Resolution::Applied { key, value });
     }
     if let Some(key) = hadoop::canonical_key(key) {
@@ -198,6 +210,13 @@ mod tests {
                 "env.java.opts.jobmanager",
                 "-Duser.timezone=UTC",
                 Resolution::NoEffect,
+            ),
+            ("rest.address", "0.0.0.0", kept("rest.bind-address", "0.0.0.0")),
+            ("taskmanager.host", "::", kept("taskmanager.bind-host", "::")),
+            (
+                "high-availability",
+                "org.apache.flink.kubernetes.highavailability.KubernetesHaServicesFactory",
+                kept("high-availability.type", "kubernetes"),
             ),
             ("web.port", "8082", kept("rest.port", "8082")),
             (

@@ -6,6 +6,7 @@ use super::peers::{host_of, parse_peers};
 use super::{ConfigError, ConfigOption, Configuration, format_duration, kubernetes, options, yarn};
 use crate::{NodeId, secrets};
 use std::collections::BTreeMap;
+use std::path::PathBuf;
 use std::time::Duration;
 
 /// All errors in the settings. Missing keys are not included: see [`missing`].
@@ -18,8 +19,6 @@ pub fn errors(config: &Configuration) -> Vec<ConfigError> {
         own_entry(config).err(),
         kubernetes::members(config).err(),
         rest_peers(config).err(),
-        advertised(config, &options::REST_ADDRESS, &options::REST_BIND_ADDRESS).err(),
-        advertised(config, &options::TM_HOST, &options::TM_BIND_HOST).err(),
         cluster_name(config).err(),
         tls(config).err(),
         zookeeper_ports(config).err(),
@@ -250,18 +249,16 @@ pub fn rest_peers(config: &Configuration) -> Result<BTreeMap<NodeId, String>, Co
     })
 }
 
-/// An address that is advertised to other processes.
+/// A coordinator's data directory.
 ///
 /// # Errors
-/// If it is a wildcard address; the error names the key that takes one.
-pub fn advertised(
-    config: &Configuration,
-    option: &ConfigOption<String>,
-    bind: &ConfigOption<String>,
-) -> Result<String, ConfigError> {
-    let host = config.get(option)?;
-    check_advertised(&host, bind.info.key).map_err(|error| invalid(option, &host, error.to_string()))?;
-    Ok(host)
+/// If it has no id.
+pub fn data_dir(config: &Configuration) -> Result<PathBuf, ConfigError> {
+    let default = format!("./holdfast-data/coordinator-{}", config.get(&options::RAFT_ID)?);
+    Ok(config
+        .get_optional(&options::STORAGE_DIR)?
+        .unwrap_or(default)
+        .into())
 }
 
 /// `high-availability.cluster-id`.
@@ -346,13 +343,11 @@ mod tests {
                 ("heartbeat.timeout", "100 ms"),
                 ("high-availability.raft.peers", "127.0.0.1:6123"),
                 ("high-availability.raft.rest-peers", "nonsense"),
-                ("rest.address", "0.0.0.0"),
             ]),
             [
                 "heartbeat.timeout",
                 "high-availability.raft.peers",
-                "high-availability.raft.rest-peers",
-                "rest.address"
+                "high-availability.raft.rest-peers"
             ]
         );
         // Flink's default, beside a timeout that is this one's.

@@ -6,7 +6,7 @@ use axum::http::header::{AUTHORIZATION, WWW_AUTHENTICATE};
 use axum::http::{HeaderMap, HeaderValue, Method, Request, StatusCode};
 use axum::response::{IntoResponse, Response};
 use holdfast_runtime::security::local_users::LocalUserError;
-use holdfast_runtime::security::{TokenHolder, TokenRole, tokens};
+use holdfast_runtime::security::{TokenHolder, TokenRole, known_tokens, tokens};
 
 pub(super) fn needed(method: &Method, path: &str) -> Option<TokenRole> {
     // Each statement is checked when it runs.
@@ -24,10 +24,17 @@ pub(super) fn needed(method: &Method, path: &str) -> Option<TokenRole> {
     // Verifying an artifact reads all of it.
     let is_artifact = path.starts_with("/artifacts/");
     match path {
+        _ if is_for_machines(path) => Some(TokenRole::Worker),
+        "/security/keys" if reads => Some(TokenRole::Worker),
         _ if !reads || takes_rows || cancels || is_backup || is_artifact => Some(TokenRole::Admin),
         "/health" => None,
         _ => Some(TokenRole::ReadOnly),
     }
+}
+
+/// The routes of `holdfast join`, whose responses have the cluster's settings with their secrets.
+fn is_for_machines(path: &str) -> bool {
+    path.strip_prefix("/v1").unwrap_or(path).starts_with("/machines")
 }
 
 fn bearer(headers: &HeaderMap) -> Option<&str> {
@@ -42,18 +49,30 @@ pub(super) fn user(headers: &HeaderMap) -> Option<String> {
 
 /// Who holds the request's token, if the cluster knows it.
 pub(super) fn holder(headers: &HeaderMap) -> Option<TokenHolder> {
-    tokens()?.holder_of(bearer(headers)?)
+    known_tokens()?.holder_of(bearer(headers)?)
 }
 
 /// The answer to a request that lacks the right.
 pub(super) fn refusal<B>(request: &Request<B>) -> Option<Response> {
-    let tokens = tokens()?;
+    let needs_key = is_for_machines(request.uri().path());
+    if !needs_key {
+        tokens()?;
+    }
     let needed = needed(request.method(), request.uri().path())?;
-    let (status, reason) = match bearer(request.headers()).map(|token| tokens.holder_of(token)) {
-        Some(Some(holder)) if holder.role >= needed => return None,
+    let role = bearer(request.headers()).map(|_| Some(holder(request.headers())?.role));
+    let (status, reason) = match role {
+        Some(Some(TokenRole::ReadOnly | TokenRole::Admin)) if needs_key => (
+            StatusCode::FORBIDDEN,
+            "this token admits no machine; use the cluster's join.token or worker.token",
+        ),
+        Some(Some(role)) if role >= needed => return None,
+        Some(Some(TokenRole::Worker)) => (
+            StatusCode::FORBIDDEN,
+            "this token only admits a worker; use the cluster's admin.token or read-only.token",
+        ),
         Some(Some(_)) => (
             StatusCode::FORBIDDEN,
-            "this token is read-only; the request needs a token from 'security.rest.admin-token-file'",
+            "this token is read-only; the request needs admin.token, or a token from 'security.rest.admin-token-file'",
         ),
         Some(None) => (
             StatusCode::UNAUTHORIZED,
@@ -73,6 +92,14 @@ pub(super) fn refusal<B>(request: &Request<B>) -> Option<Response> {
     )
 }
 
+/// The answer to a request without TLS, at a port that has it. Health checks need none.
+pub(super) fn plain_text_refusal<B>(request: &Request<B>) -> Option<Response> {
+    let tls = holdfast_runtime::security::tls(holdfast_runtime::security::Endpoint::Rest)?;
+    let is_allowed = tls.accepts_plain_text() || matches!(request.uri().path(), "/health" | "/v1/health");
+    let reason = "this port requires TLS and a token: use https://, or for commands `holdfast connect` or HOLDFAST_TOKEN_FILE";
+    (!is_allowed).then(|| ApiError::bad_request(reason.to_owned()).into_response())
+}
+
 /// The answer to a request of a user whom a port on loopback does not serve. Monitoring runs as any user.
 pub(super) fn other_user_refusal<B>(request: &Request<B>, error: LocalUserError) -> Option<Response> {
     let path = request.uri().path();
@@ -82,7 +109,7 @@ pub(super) fn other_user_refusal<B>(request: &Request<B>, error: LocalUserError)
 
 /// The headers of what this coordinator asks another one on its own behalf.
 pub(super) fn own_headers() -> HeaderMap {
-    let token = tokens().and_then(|tokens| tokens.internal_token());
+    let token = known_tokens().and_then(|tokens| tokens.internal_token());
     let value = token.and_then(|token| HeaderValue::try_from(format!("Bearer {token}")).ok());
     value.into_iter().map(|value| (AUTHORIZATION, value)).collect()
 }
@@ -95,6 +122,8 @@ mod tests {
     fn only_health_is_free_and_rows_need_the_right_to_change() {
         for (method, path, right) in [
             (Method::GET, "/health", None),
+            (Method::POST, "/machines", Some(TokenRole::Worker)),
+            (Method::GET, "/kv/machines", Some(TokenRole::ReadOnly)),
             (Method::GET, "/kv/health", Some(TokenRole::ReadOnly)),
             (Method::GET, "/metrics", Some(TokenRole::ReadOnly)),
             (Method::GET, "/jobs/1/result", Some(TokenRole::Admin)),

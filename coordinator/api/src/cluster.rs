@@ -114,11 +114,8 @@ pub(super) async fn current_problems(api: &Api, moment: &ApiSnapshot) -> Vec<Pro
             found.push(job_problem(outdated_plans::PLAN_OUTDATED, job.id, outdated));
         }
     }
-    let processes = process_problems::reports(
-        &api.deps.handle.member_health(),
-        moment.cluster_snapshot().live,
-        &api.deps.zookeeper.gateways(),
-    );
+    let processes = process_problems::reports(api, moment.cluster_snapshot().live);
+    found.extend(super::closing::problems(&processes));
     found.extend(process_problems::problems(
         &processes,
         security::expired_peer(),
@@ -128,7 +125,13 @@ pub(super) async fn current_problems(api: &Api, moment: &ApiSnapshot) -> Vec<Pro
         api.deps.zookeeper.reconnects(moment.now_ms),
     ));
     found.extend(process_problems::expiring_yarn_token());
-    found.extend(readiness::problems(&api.deps.handle));
+    // The peers of a machine that has joined are the members of that moment.
+    let has_joined = api
+        .deps
+        .config
+        .is_set(holdfast_common::config::options::RAFT_VOTERS.info.key);
+    let readiness = readiness::problems(&api.deps.handle).into_iter();
+    found.extend(readiness.filter(|problem| !has_joined || problem.kind != readiness::PEERS_DIFFER));
     found.extend(super::backup::problem(api));
     found.extend(super::replication_slots::problems(api));
     found.extend(super::recovery::problem(api, &moment.state));

@@ -25,12 +25,13 @@ pub(super) async fn enable(State(api): State<Arc<Api>>) -> Result<Json<Value>, A
         .ok_or_else(|| ApiError::unavailable("the leader is not ready yet; try again"))?
         .epoch;
     let levels = handle.feature_levels().await.into_iter();
-    let behind: Vec<String> = levels
+    let mut behind: Vec<String> = levels
         .filter_map(|(id, level)| match level {
             None => Some(format!("coordinator {id} is not responding")),
             Some(level) => (level < FEATURE_LEVEL).then(|| format!("coordinator {id} runs an older version")),
         })
         .collect();
+    behind.extend(super::closing::obstacles(&api));
     let closed = if behind.is_empty() {
         api.deps.workers.close()
     } else {

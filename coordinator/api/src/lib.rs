@@ -13,6 +13,7 @@ mod blocklist;
 mod browsers;
 mod cancelled_jobs;
 mod catalogs;
+mod closing;
 mod cluster;
 mod config;
 mod connections;
@@ -30,6 +31,7 @@ mod kv;
 mod leader_view;
 mod leftovers;
 mod machine_faults;
+mod machines;
 mod members;
 mod metrics;
 mod operations;
@@ -79,6 +81,7 @@ pub(crate) struct Api {
     rest_peers: config::RestPeers,
     clients: results::ResultClients,
     catalog_changes: catalogs::CatalogChanges,
+    enrolments: machines::Enrolments,
     forwarder: Forwarder,
     browsers: browsers::BrowserPolicy,
     user_code: user_code::UserCodeGate,
@@ -128,6 +131,7 @@ impl Api {
             importing: tokio::sync::Mutex::default(),
             backup_permits: Arc::new(tokio::sync::Semaphore::new(backup::BACKUPS_CONCURRENT)),
             catalog_changes: Default::default(),
+            enrolments: machines::Enrolments::default(),
             forwarder: Forwarder::new(deps.handle.clone()),
             deps,
             rest_peers,

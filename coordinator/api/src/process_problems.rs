@@ -2,9 +2,8 @@
 //! read, and clients that lose their connections.
 
 use holdfast_coordinator::live::LiveView;
-use holdfast_proto::zookeeper::GatewayHealth;
-use holdfast_raft::MemberHealth;
 use holdfast_rest::model::ProblemInfo;
+use holdfast_runtime::security::exposure::ProcessSecurity;
 use holdfast_runtime::security::{self, Endpoint};
 use std::collections::BTreeMap;
 
@@ -13,37 +12,38 @@ const RENEWAL_ADVICE: &str =
     "renew it, for example with 'holdfast certificates'; processes read renewed files without a restart";
 /// Set by the YARN application master if the ResourceManager will not replace its delegation token.
 const YARN_TOKEN_VARIABLE: &str = "YARN_MASTER_TOKEN_EXPIRES";
-/// Processes that the problem of a shared certificate names.
+/// Processes that one problem names.
 const NAMES_SHOWN: usize = 5;
 
 pub(super) struct ProcessReport {
-    name: String,
+    pub(super) name: String,
+    pub(super) security: ProcessSecurity,
     /// The expiry of its first certificate to expire, in milliseconds since the epoch.
     certificate: Option<(Endpoint, u64)>,
     log_lines_dropped: u64,
 }
 
 /// Of the coordinators that respond, and of the attached workers and gateways.
-pub(super) fn reports(
-    members: &[MemberHealth],
-    live: &LiveView,
-    gateways: &[GatewayHealth],
-) -> Vec<ProcessReport> {
+pub(super) fn reports(api: &super::Api, live: &LiveView) -> Vec<ProcessReport> {
+    let (members, gateways) = (api.deps.handle.member_health(), api.deps.zookeeper.gateways());
     let coordinators = members.iter().map(|member| ProcessReport {
         name: format!("coordinator {}", member.id),
         certificate: member.certificate,
         log_lines_dropped: member.log_lines_dropped,
+        security: member.security,
     });
     let workers = live.workers.iter().map(|(name, worker)| ProcessReport {
         name: format!("worker {name}"),
         certificate: (worker.machine.certificate_expires_ms).map(|at_ms| (Endpoint::Internal, at_ms)),
         log_lines_dropped: worker.machine.log_lines_dropped,
+        security: worker.machine.security,
     });
     let gateways = gateways.iter().map(|gateway| ProcessReport {
         name: format!("ZooKeeper gateway {}", gateway.name),
         certificate: Endpoint::named(&gateway.certificate)
             .map(|endpoint| (endpoint, gateway.certificate_expires_ms)),
         log_lines_dropped: gateway.log_lines_dropped,
+        security: ProcessSecurity::reported(gateway.exposure, gateway.key_id),
     });
     coordinators.chain(workers).chain(gateways).collect()
 }
@@ -69,6 +69,15 @@ pub(super) fn problems(
     found
 }
 
+/// A list of processes for a message.
+pub(super) fn first_names(names: &[&str]) -> String {
+    let (shown, others) = names.split_at(names.len().min(NAMES_SHOWN));
+    match others.len() {
+        0 => shown.join(", "),
+        count => format!("{} and {count} more", shown.join(", ")),
+    }
+}
+
 /// One problem for each certificate, which many processes may share.
 fn expiring_certificates(reports: &[ProcessReport], now_ms: u64) -> Vec<ProblemInfo> {
     let mut holders: BTreeMap<(Endpoint, u64), Vec<&str>> = BTreeMap::new();
@@ -79,11 +88,6 @@ fn expiring_certificates(reports: &[ProcessReport], now_ms: u64) -> Vec<ProblemI
     }
     let problem = |((endpoint, expires_ms), names): ((Endpoint, u64), Vec<&str>)| {
         let warning = security::expiry_warning(endpoint, expires_ms, now_ms)?;
-        let (shown, others) = names.split_at(names.len().min(NAMES_SHOWN));
-        let more = match others.len() {
-            0 => String::new(),
-            count => format!(" and {count} more"),
-        };
         let (kind, severity) = match expires_ms < now_ms {
             true => (CERTIFICATE_EXPIRED, "error"),
             false => ("certificate-expires", "warning"),
@@ -91,7 +95,7 @@ fn expiring_certificates(reports: &[ProcessReport], now_ms: u64) -> Vec<ProblemI
         Some(ProblemInfo {
             kind,
             severity,
-            message: format!("on {}{more}, {warning}", shown.join(", ")),
+            message: format!("on {}, {warning}", first_names(&names)),
             advice: RENEWAL_ADVICE.to_owned(),
             ..ProblemInfo::default()
         })
@@ -148,6 +152,7 @@ mod tests {
             name: format!("worker w{number}"),
             certificate: Some((Endpoint::Internal, expiry_day * DAY_MS)),
             log_lines_dropped: 0,
+            security: ProcessSecurity::default(),
         }
     }
 

@@ -14,6 +14,8 @@ use holdfast_raft::{PEER_LIST_ADVICE, RaftHandle};
 use holdfast_rest::model::{ClusterInfo, ProblemInfo};
 use serde_json::json;
 
+pub(super) const PEERS_DIFFER: &str = "peers-differ";
+
 /// 200 while this coordinator can count towards the next commit of a leader that commits.
 pub(crate) async fn health(State(api): ApiState) -> Response {
     let metrics = api.deps.handle.metrics();
@@ -118,7 +120,7 @@ pub(super) fn problems(raft: &RaftHandle) -> Vec<ProblemInfo> {
         if let Some(difference) = standing.peer_list_difference {
             let key = RAFT_PEERS.info.key;
             let message = format!("{key} of coordinator {id} differs from the membership: it {difference}");
-            found.push(warning("peers-differ", message, PEER_LIST_ADVICE, Some(id.0)));
+            found.push(warning(PEERS_DIFFER, message, PEER_LIST_ADVICE, Some(id.0)));
         }
     }
     found

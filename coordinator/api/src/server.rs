@@ -6,8 +6,8 @@ use super::hosts::AllowedHosts;
 use super::sql_gateway::{self, RestClientAddress, SqlGateway};
 use super::user_code::{self, RestProtection};
 use super::{
-    Api, ApiDeps, ApiError, access, cluster, flink, forward, history, jobs, kv, members, metrics, page,
-    readiness, recorder, results, routing, submit, timeline, workers, zookeeper,
+    Api, ApiDeps, ApiError, access, closing, cluster, flink, forward, history, jobs, kv, machines, members,
+    metrics, page, readiness, recorder, results, routing, submit, timeline, workers, zookeeper,
 };
 use axum::Router;
 use axum::body::Body;
@@ -39,11 +39,12 @@ pub fn serve(listener: TcpListener, deps: ApiDeps) -> LocalBoxFuture<'static, st
 }
 
 async fn accept_connections(listener: TcpListener, deps: ApiDeps) -> std::io::Result<()> {
-    let is_secured = security::tokens().is_some() || security::tls(Endpoint::Rest).is_some();
+    let has_tls = security::tls(Endpoint::Rest).is_some_and(|tls| !tls.accepts_plain_text());
+    let is_secured = security::tokens().is_some() || has_tls;
     let is_loopback = listener.local_addr()?.ip().to_canonical().is_loopback();
     let hosts = Arc::new(AllowedHosts::new(&deps.config, is_loopback && !is_secured));
     let has_client_certificates = deps.config.get(&options::SSL_REST_MUTUAL).unwrap_or_default();
-    let checks_users = is_loopback && security::tokens().is_none() && !has_client_certificates;
+    let checks_users = || is_loopback && security::tokens().is_none() && !has_client_certificates;
     let listener = Listener::from(listener).with_tls(Endpoint::Rest);
     let protection = match (security::tokens().is_some(), is_loopback) {
         (true, _) => RestProtection::Tokens,
@@ -66,16 +67,20 @@ async fn accept_connections(listener: TcpListener, deps: ApiDeps) -> std::io::Re
     connections.spawn(super::replication_slots::watch_slots(api.clone()));
     connections.spawn(super::cancelled_jobs::expire_checkpoints(api.clone()));
     connections.spawn(sql_gateway.expire_sessions());
+    let mut closing = std::pin::pin!(closing::end_upgrade(&api));
     loop {
         let Some(permit) = open.make_room().await else {
             return Ok(());
         };
         let refused = |error: &std::io::Error| tracing::warn!(%error, "failed to accept a REST connection");
-        let stream = listener.next(refused).await;
+        let stream = tokio::select! {
+            stream = listener.next(refused) => stream,
+            error = &mut closing => return Err(error),
+        };
         let (api, router) = (api.clone(), router.clone());
         let hosts = hosts.clone();
         let trust = ConnectionTrust::default();
-        let checked = stream.socket().filter(|_| checks_users);
+        let checked = stream.socket().filter(|_| checks_users());
         let other_user = checked.and_then(|socket| local_users::check(socket).err());
         let serving = connection(stream, own, api, router, hosts, trust.clone(), other_user);
         let task = connections.spawn(async move {
@@ -102,10 +107,14 @@ async fn connection(
     let address = stream
         .socket()
         .and_then(|socket| Some(socket.peer_addr().ok()?.ip().to_canonical()));
+    let is_plain = matches!(stream, NetStream::Tcp(_));
     let service = hyper::service::service_fn(move |mut request: hyper::Request<Incoming>| {
         let (api, router) = (api.clone(), router.clone());
         let (hosts, trust) = (hosts.clone(), trust.clone());
         async move {
+            if is_plain && let Some(refusal) = access::plain_text_refusal(&request) {
+                return Ok(refusal);
+            }
             if let Some(refusal) = forward::misdirected(request.headers(), own) {
                 return Ok(refusal.into_response());
             }
@@ -120,7 +129,9 @@ async fn connection(
                 .or_else(|| access::other_user_refusal(&request, other_user?))
                 .or_else(|| api.browsers.answer(&sender, &request))
                 .or_else(|| access::refusal(&request));
-            if at_once.is_none() && access::needed(request.method(), request.uri().path()).is_some() {
+            let is_authorized =
+                at_once.is_none() && access::needed(request.method(), request.uri().path()).is_some();
+            if is_authorized {
                 trust.grant();
             }
             let mut response = match at_once {
@@ -132,6 +143,9 @@ async fn connection(
             };
             if let Some(entry) = audited {
                 response = entry.log(response).await;
+            }
+            if is_authorized {
+                machines::announce_members(&api, response.headers_mut());
             }
             api.browsers.finish(sender, response.headers_mut());
             Ok::<_, Infallible>(response)
@@ -200,6 +214,7 @@ async fn wrong_method(request: Request) -> ApiError {
 fn local() -> Router<Arc<Api>> {
     flink::local()
         .merge(user_code::local())
+        .merge(machines::local())
         .route("/cluster", get(cluster::cluster))
         .route("/health", get(readiness::health))
         .route("/metrics", get(metrics::metrics))
@@ -217,6 +232,8 @@ fn needs_leader() -> Router<Arc<Api>> {
         .merge(super::blocklist::routes())
         .merge(super::backup::routes())
         .merge(user_code::needs_leader())
+        .merge(machines::needs_leader())
+        .route("/security/keys", get(closing::keys))
         .route("/problems", get(cluster::problems))
         .route("/timeline", get(timeline::timeline))
         .route("/overview", get(cluster::overview))

@@ -4,6 +4,7 @@
 use crate::progress::WorkReport;
 use holdfast_common::NodeId;
 use holdfast_runtime::security::Endpoint;
+use holdfast_runtime::security::exposure::ProcessSecurity;
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, VecDeque};
 use std::fmt;
@@ -165,6 +166,7 @@ pub struct MemberHealth {
     pub certificate: Option<(Endpoint, u64)>,
     /// The log lines that it has dropped since its standard error last caught up.
     pub log_lines_dropped: u64,
+    pub security: ProcessSecurity,
     /// What is wrong with it.
     pub faults: Vec<MemberFault>,
 }
@@ -181,6 +183,7 @@ pub(crate) struct Report {
     pub(crate) storage: Option<StorageProbe>,
     pub(crate) certificate: Option<(Endpoint, u64)>,
     pub(crate) log_lines_dropped: u64,
+    pub(crate) security: ProcessSecurity,
     /// `None` of release 0.5.0.
     pub(crate) work: Option<WorkReport>,
 }
@@ -385,6 +388,7 @@ impl HealthHistory {
                 storage: report.storage,
                 certificate: report.certificate,
                 log_lines_dropped: report.log_lines_dropped,
+                security: report.security,
                 faults: faults.into_iter().flatten().collect(),
             })
         };

@@ -19,6 +19,7 @@ use holdfast_common::clock::millis;
 use holdfast_common::histogram::DurationHistogram;
 use holdfast_proto::raft as pb;
 use holdfast_runtime::log_queue;
+use holdfast_runtime::security::exposure::ProcessSecurity;
 use holdfast_runtime::security::{self, Endpoint};
 use parking_lot::Mutex;
 use std::collections::BTreeMap;
@@ -184,6 +185,7 @@ fn sample(health: pb::Health, now_ms: u64, round_trip: Duration) -> Sample {
         certificate: Endpoint::named(&health.certificate)
             .map(|endpoint| (endpoint, health.certificate_expires_ms)),
         log_lines_dropped: health.log_lines_dropped,
+        security: ProcessSecurity::reported(health.exposure, health.key_id),
         work: health.work.as_ref().map(report_from),
     };
     Sample {
@@ -284,7 +286,10 @@ impl RaftCore {
         let last_step = *self.last_step.lock();
         let storage = *self.storage_probe.lock();
         let certificate = security::first_expiry();
+        let own = ProcessSecurity::own();
         pb::Health {
+            exposure: own.exposure as u32,
+            key_id: own.key_id,
             sync_micros: micros(self.log.syncs().current()),
             pending_sync_micros: micros(self.log.syncs().pending()),
             free_bytes: space.map_or(0, |space| space.free_bytes),

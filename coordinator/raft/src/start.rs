@@ -356,12 +356,12 @@ fn serve(
     let client = ClientServer::new(ClientService::new(Arc::clone(core)))
         .max_decoding_message_size(RPC_MESSAGE_BYTES_MAX)
         .max_encoding_message_size(RPC_MESSAGE_BYTES_MAX);
-    let router = tonic::transport::Server::builder()
+    let routes = holdfast_runtime::AuthorizedRoutes(extra.add_service(raft).add_service(client).prepare());
+    let server = tonic::transport::Server::builder()
         .http2_keepalive_interval(Some(KEEPALIVE))
-        .http2_keepalive_timeout(Some(KEEPALIVE))
-        .add_routes(extra.add_service(raft).add_service(client));
+        .http2_keepalive_timeout(Some(KEEPALIVE));
     let refused = |error: &std::io::Error| tracing::warn!(%error, "failed to accept an RPC connection");
-    let serving = router.serve_with_incoming(holdfast_runtime::incoming(listener, refused));
+    let serving = server.serve_with_incoming(routes, holdfast_runtime::incoming(listener, refused));
     let core = Arc::downgrade(core);
     tokio::spawn(async move {
         if let Err(error) = serving.await

@@ -37,6 +37,7 @@ impl LeaderCore {
                 suspicion_timeout_ms: self.config.suspicion.timeout_ms,
                 moves_jobs: true,
                 clock_ms: None,
+                is_upgrading: false,
                 padding: prost::bytes::Bytes::from_static(&WELCOME_PADDING),
             })),
         });

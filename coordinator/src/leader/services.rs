@@ -270,9 +270,18 @@ impl Services {
             return;
         };
         // The core has only this leader's time, which may be the one that is wrong.
-        if let Body::Welcome(Welcome { clock_ms, .. })
-        | Body::HeartbeatReply(HeartbeatReply { clock_ms, .. }) = &mut body
+        if let Body::Welcome(Welcome {
+            clock_ms,
+            is_upgrading,
+            ..
+        })
+        | Body::HeartbeatReply(HeartbeatReply {
+            clock_ms,
+            is_upgrading,
+            ..
+        }) = &mut body
         {
+            *is_upgrading = holdfast_runtime::security::exposure::is_upgrading();
             *clock_ms = self.io.log.median_time_ms();
         }
         if let Body::HeartbeatReply(reply) = &mut body {

@@ -63,11 +63,7 @@ pub fn hello(session: SessionId, register: Register) -> Result<Registration, Wor
         machine: WorkerHardware {
             cpu_cores: register.cpu_cores,
             memory_bytes: register.memory_bytes,
-            memory_used_bytes: 0,
-            cpu_time_ms: 0,
-            clock_offset_ms: 0,
-            certificate_expires_ms: None,
-            log_lines_dropped: 0,
+            ..WorkerHardware::default()
         },
         memory: register.memory,
         age_ms: register.age_ms,

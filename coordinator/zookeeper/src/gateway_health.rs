@@ -1,6 +1,7 @@
 //! What gateways report of their processes with their heartbeats, so that the leader can list their problems.
 
 use holdfast_proto::zookeeper as pb;
+use holdfast_runtime::security::exposure::ProcessSecurity;
 use holdfast_runtime::{log_queue, security};
 use std::collections::BTreeMap;
 use std::sync::LazyLock;
@@ -17,7 +18,10 @@ pub(crate) fn own() -> pb::GatewayHealth {
         format!("{} (pid {})", host.trim(), std::process::id())
     });
     let certificate = security::first_expiry();
+    let own = ProcessSecurity::own();
     pb::GatewayHealth {
+        exposure: own.exposure as u32,
+        key_id: own.key_id,
         name: NAME.clone(),
         certificate: certificate.map_or("", |(endpoint, _)| endpoint.name()).to_owned(),
         certificate_expires_ms: certificate.map_or(0, |(_, at_ms)| at_ms),

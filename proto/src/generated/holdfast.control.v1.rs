@@ -532,6 +532,11 @@ pub struct WorkerHealth {
     /// The calls of jobs that hang now, and the failures of their local files since the heartbeat before.
     #[prost(message, repeated, tag = "78")]
     pub job_faults: ::prost::alloc::vec::Vec<JobFault>,
+    /// `PortExposure` of common/runtime, and the id of its newest key; 0 without a key.
+    #[prost(uint32, tag = "6")]
+    pub exposure: u32,
+    #[prost(fixed32, tag = "7")]
+    pub key_id: u32,
 }
 /// Something on the worker's own machine, or in its network, keeps a job from working.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
@@ -573,6 +578,9 @@ pub struct HeartbeatReply {
     /// For how long a majority has not acknowledged the leader, less two round trips. The answer confirms leases for that much less.
     #[prost(uint64, tag = "6")]
     pub quorum_age_ms: u64,
+    /// As in Welcome.
+    #[prost(bool, tag = "7")]
+    pub is_upgrading: bool,
     /// As in Welcome.
     #[prost(uint64, optional, tag = "50")]
     pub clock_ms: ::core::option::Option<u64>,
@@ -833,6 +841,9 @@ pub struct Welcome {
     /// Ignored. It gives the message the size of a deployment, so a worker attaches only to a leader that can deploy to it.
     #[prost(bytes = "bytes", tag = "131")]
     pub padding: ::prost::bytes::Bytes,
+    /// The cluster is from release 0.5.0, so a worker with a key accepts plain text too.
+    #[prost(bool, tag = "7")]
+    pub is_upgrading: bool,
 }
 /// Where to try next; 0 and empty when no leader is known.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]

@@ -345,6 +345,9 @@ pub struct ProbeResponse {
     pub health: ::core::option::Option<Health>,
     #[prost(message, optional, tag = "14")]
     pub log: ::core::option::Option<LogReport>,
+    /// The cluster is from release 0.5.0, so a worker without a key may open its data port.
+    #[prost(bool, tag = "15")]
+    pub is_upgrading: bool,
 }
 /// What a coordinator measures on its own machine.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
@@ -380,6 +383,11 @@ pub struct Health {
     /// Release 0.5.0 neither sends nor reads it.
     #[prost(message, optional, tag = "20")]
     pub work: ::core::option::Option<MemberWork>,
+    /// `PortExposure` of common/runtime, and the id of its newest key; 0 without a key.
+    #[prost(uint32, tag = "11")]
+    pub exposure: u32,
+    #[prost(fixed32, tag = "12")]
+    pub key_id: u32,
 }
 /// What a coordinator gets done. It must stay small: probes have to pass a link that drops large packets.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]

@@ -273,6 +273,11 @@ pub struct GatewayHealth {
     /// Of its build; empty of release 0.5.0.
     #[prost(string, tag = "5")]
     pub version: ::prost::alloc::string::String,
+    /// `PortExposure` of common/runtime, and the id of its newest key; 0 without a key.
+    #[prost(uint32, tag = "6")]
+    pub exposure: u32,
+    #[prost(fixed32, tag = "7")]
+    pub key_id: u32,
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct FromLeader {

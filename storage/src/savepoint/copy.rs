@@ -175,6 +175,7 @@ pub async fn export(
     {
         return Ok(());
     }
+    target.make_private(layout::SAVEPOINT_METADATA).await;
     for artifact in &mut about.artifacts {
         *artifact = copy_artifact(store, &target, &artifact.path).await?;
     }

@@ -17,6 +17,7 @@ use holdfast_proto::control::worker_message::Body as WorkerBody;
 use holdfast_proto::control::{
     Heartbeat, ProbeReport, ProbeRequest, Refused, Register, WorkerHealth, WorkerMessage,
 };
+use holdfast_runtime::security::exposure::{self, ProcessSecurity};
 use holdfast_runtime::{host, log_tail};
 use holdfast_worker::engine::LeaderEvent;
 use parking_lot::Mutex;
@@ -48,7 +49,10 @@ impl AttachedLeader {
         let (log, log_end) = log_tail::since(self.log_end, WORKER_LOG_BYTES_MAX);
         self.log_end = log_end;
         let unreachable = services.engine.connections().take_unreachable().into_iter();
+        let security = ProcessSecurity::own();
         let health = WorkerHealth {
+            exposure: security.exposure as u32,
+            key_id: security.key_id,
             stalled_ms: services.suspicions.stalled_ms(),
             unreachable_peers: unreachable.map(|peer| peer.to_bytes().to_vec().into()).collect(),
             suspects_storage: services.suspicions.take_storage(),
@@ -99,11 +103,19 @@ impl LeaderConnection {
 
     /// Waits for a message, the stream's end or the search's result. Cancel-safe.
     pub(crate) async fn next(&mut self) -> AgentInput {
+        let settings = &self.services.settings;
         let incoming = self.attached.as_mut().map(|attached| async move {
             let message = attached.stream.incoming.message().await;
             attached.last_message = Instant::now();
             match message {
-                Ok(Some(message)) => received(message.body),
+                Ok(Some(message)) => {
+                    match &message.body {
+                        Some(Body::HeartbeatReply(reply)) => exposure::set_upgrading(reply.is_upgrading),
+                        Some(Body::Members(members)) => crate::members_file::save(settings, members),
+                        _ => {}
+                    }
+                    received(message.body)
+                }
                 Ok(None) => AgentInput::Lost("it closed the stream".to_owned()),
                 Err(status) => AgentInput::Lost(status.to_string()),
             }
@@ -168,6 +180,7 @@ impl LeaderConnection {
             epoch = welcome.leader_epoch,
             "{WORKER_ATTACHED}"
         );
+        exposure::set_upgrading(welcome.is_upgrading);
         self.services.clock.compare(welcome.clock_ms, Duration::ZERO);
         self.services.engine.on_leader_event(LeaderEvent::Found);
         self.services.leader.send_replace(Some(stream.addr.clone()));

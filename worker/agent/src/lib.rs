@@ -22,8 +22,10 @@ mod health;
 pub mod inspect;
 mod job_faults;
 pub mod leases;
+mod members_file;
 mod nested_results;
 mod offsets;
+mod open_cluster;
 mod pings;
 mod plans;
 mod probes;
@@ -35,6 +37,7 @@ mod source_pause;
 mod suspicions;
 pub mod uploads;
 
+pub use open_cluster::is_cluster_upgrading;
 pub use run::{WorkerError, run};
 
 #[cfg(test)]

@@ -102,7 +102,8 @@ async fn run_until(
         .get_optional(&options::TM_RESOURCE_ID)?
         .unwrap_or_else(|| format!("worker-{:08x}", random.next_u64() >> 32));
     let peers = validation::peers(config)?;
-    let coordinators: Vec<(u64, String)> = peers.into_iter().map(|(id, address)| (id.0, address)).collect();
+    let known = peers.into_iter().chain(crate::members_file::read(config));
+    let coordinators: Vec<(u64, String)> = known.map(|(id, address)| (id.0, address)).collect();
     let addresses = DataAddresses::read(config)?;
     let is_far = |(_, addr): &(u64, String)| host_of(addr).is_some_and(|host| !is_loopback(host));
     if is_loopback(&addresses.host) && coordinators.iter().any(is_far) {
@@ -244,7 +245,7 @@ struct DataAddresses {
 
 impl DataAddresses {
     fn read(config: &Configuration) -> Result<Self, WorkerError> {
-        let host = validation::advertised(config, &options::TM_HOST, &options::TM_BIND_HOST)?;
+        let host = config.get(&options::TM_HOST)?;
         let (host_key, bind_key) = (options::TM_HOST.info.key, options::TM_BIND_HOST.info.key);
         let bind = match config.get_optional(&options::TM_BIND_HOST)? {
             Some(other) => resolve(bind_key, &other)?,
@@ -323,12 +324,8 @@ mod tests {
 
     #[test]
     fn a_wildcard_address_is_not_advertised() {
-        let error = addresses(&[("taskmanager.host", "0.0.0.0")]).unwrap_err();
-        assert_eq!(error.exit_code(), 2);
-        let text = error.to_string();
-        assert!(
-            text.contains("'taskmanager.host'") && text.contains("'taskmanager.bind-host'"),
-            "{text}"
-        );
+        let wildcard = addresses(&[("taskmanager.host", "0.0.0.0")]).unwrap();
+        assert!(wildcard.bind.is_unspecified());
+        assert_eq!(wildcard.host, "127.0.0.1");
     }
 }

@@ -41,6 +41,8 @@ enum ChildEvent {
     Respawn {
         index: usize,
     },
+    /// These processes are to run from now on.
+    Update(Vec<ProcessSpec>),
 }
 
 struct SupervisedChild {
@@ -52,6 +54,15 @@ struct SupervisedChild {
 }
 
 impl SupervisedChild {
+    fn new(spec: ProcessSpec) -> Self {
+        Self {
+            spec,
+            running: None,
+            history: RestartHistory::default(),
+            final_decision: None,
+        }
+    }
+
     fn is_removed(&self) -> bool {
         self.final_decision == Some(ProcessRestartDecision::Removed)
     }
@@ -75,6 +86,7 @@ struct LocalSupervisor {
 pub struct SupervisorHandle {
     stop: watch::Sender<bool>,
     task: JoinHandle<()>,
+    child_events: mpsc::UnboundedSender<ChildEvent>,
     given_up: watch::Receiver<Vec<String>>,
     event_lines: SupervisorEvents,
 }
@@ -94,12 +106,7 @@ impl SupervisorHandle {
         let (given_up, given_up_reader) = watch::channel(Vec::new());
         let (event_lines, event_reader) = broadcast::channel(EVENTS_MAX);
         let (stop, stop_reader) = watch::channel(false);
-        let children = specs.into_iter().map(|spec| SupervisedChild {
-            spec,
-            running: None,
-            history: RestartHistory::default(),
-            final_decision: None,
-        });
+        let children = specs.into_iter().map(SupervisedChild::new);
         let mut supervisor = LocalSupervisor {
             dir: dir.to_owned(),
             lock_inode: lock::lock_inode(dir).io_context(|| "failed to read the cluster's directory")?,
@@ -107,7 +114,7 @@ impl SupervisorHandle {
             children: children.collect(),
             restart_enabled,
             logs_kept,
-            child_events,
+            child_events: child_events.clone(),
             given_up,
             event_lines,
         };
@@ -125,6 +132,7 @@ impl SupervisorHandle {
         Ok(Self {
             stop,
             task,
+            child_events,
             given_up: given_up_reader,
             event_lines: event_reader,
         })
@@ -140,6 +148,16 @@ impl SupervisorHandle {
     #[must_use]
     pub fn given_up(&self) -> watch::Receiver<Vec<String>> {
         self.given_up.clone()
+    }
+
+    /// Stops the processes that are not in `specs`, and starts those that are new or were given up. The others keep running.
+    pub fn update(&self, specs: Vec<ProcessSpec>) {
+        let _ = self.child_events.send(ChildEvent::Update(specs));
+    }
+
+    /// Completes if the supervisor ends by itself, because its directory was removed.
+    pub async fn ended(&self) {
+        self.child_events.closed().await;
     }
 
     /// Stops every process in order, and waits.
@@ -166,9 +184,10 @@ impl LocalSupervisor {
                 Some(event) = inbox.recv() => match event {
                     ChildEvent::Exited { index, pid, exit_reason } => self.on_exit(index, pid, exit_reason),
                     ChildEvent::Respawn { index } => self.respawn(index),
+                    ChildEvent::Update(specs) => self.update(specs).await,
                 },
                 _ = rotate.tick() => self.rotate(),
-                _ = stop.wait_for(|stop| *stop) => break,
+                () = async { drop(stop.wait_for(|stop| *stop).await) } => break,
             }
         }
         self.stop_all().await;
@@ -179,8 +198,29 @@ impl LocalSupervisor {
         lock::lock_inode(&self.dir).is_ok_and(|found| found != self.lock_inode)
     }
 
+    async fn update(&mut self, mut specs: Vec<ProcessSpec>) {
+        for child in &mut self.children {
+            let wanted = specs.iter().position(|spec| spec.entry == child.spec.entry);
+            if let Some(position) = wanted.filter(|_| child.final_decision.is_none()) {
+                specs.remove(position);
+                continue;
+            }
+            // The child stays in the list, because pending events name children by their index.
+            child.final_decision = Some(ProcessRestartDecision::Removed);
+            if let Some((identity, _)) = child.running.take() {
+                pids::stop(&[identity], STOP_TIMEOUT).await;
+            }
+        }
+        self.given_up.send_replace(Vec::new());
+        for spec in specs {
+            self.children.push(SupervisedChild::new(spec));
+            self.respawn(self.children.len() - 1);
+        }
+        self.write_process_files_or_log();
+    }
+
     fn spawn(&mut self, index: usize) -> Result<()> {
-        let Some(child) = self.children.get_mut(index) else {
+        let Some(child) = self.children.get_mut(index).filter(|child| !child.is_removed()) else {
             return Ok(());
         };
         let entry = &child.spec.entry;
@@ -429,6 +469,9 @@ fn describe_exit(
 
 /// The leader, if it says so quickly.
 async fn leader(dir: &Path, rest: Vec<String>) -> Option<u64> {
+    if rest.len() < 2 {
+        return None;
+    }
     let call = RestRequest::get("/v1/cluster?stale=true").deadline(Duration::from_millis(500));
     RestClient::new(rest, connect::credentials(dir).ok()?)
         .read::<ClusterInfo>(&call)

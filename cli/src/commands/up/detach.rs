@@ -21,10 +21,9 @@ use holdfast_local::lock::DirectoryLock;
 use holdfast_local::ports::PortLocks;
 use holdfast_local::settings::SettingsRollback;
 use holdfast_local::supervisor::policy::ExitReason;
-use holdfast_local::{IoContext, connect, logs, pids};
+use holdfast_local::{IoContext, connect, logs, machine, pids};
 use nix::sys::signal::Signal;
 use std::path::{Path, PathBuf};
-use std::process::Stdio;
 use std::time::Duration;
 use tokio::sync::watch;
 
@@ -38,24 +37,10 @@ pub(super) async fn detached(
     scripts: &[ScriptFile],
     rollback: &SettingsRollback,
 ) -> Result<Exit, CliError> {
-    let log_dir = dir.join("log");
-    std::fs::create_dir_all(&log_dir).io_context(|| format!("failed to create {}", log_dir.display()))?;
-    let log_path = log_dir.join("supervisor.log");
-    let log = std::fs::File::options()
-        .create(true)
-        .append(true)
-        .open(&log_path)
-        .io_context(|| format!("failed to open {}", log_path.display()))?;
-    let binary = std::env::current_exe().io_context(|| "failed to find the path of this executable")?;
-    let mut command = tokio::process::Command::new(binary);
-    command.arg("supervise").arg("--dir").arg(dir);
+    let (mut command, log_path) = launcher::supervisor_command(dir)?;
     for (flag, set) in [("--no-restart", args.no_restart), ("--relays", args.relays)] {
         command.args(set.then_some(flag));
     }
-    let second = log
-        .try_clone()
-        .io_context(|| "failed to duplicate the log file's descriptor")?;
-    command.stdin(Stdio::null()).stdout(log).stderr(second);
     // A signal that comes from here on stops the supervisor; it outlives this process otherwise.
     let stop = stop_signal()?;
     let mut child = command
@@ -143,6 +128,9 @@ pub async fn supervise(args: &SuperviseArgs) -> Result<Exit, CliError> {
     let stop = stop_signal()?;
     let dir = &args.dir;
     let dir_lock = DirectoryLock::acquire_within(dir, LOCK_HANDOVER_TIMEOUT).await?;
+    if machine::is_machine(dir) {
+        return crate::machine::supervise(dir, &dir_lock, stop).await;
+    }
     let layout: Option<ClusterLayout> = read_json(&layout_path(dir))?;
     let layout = layout.ok_or_else(|| no_cluster(dir))?;
     let mut locks = PortLocks::default();

@@ -7,7 +7,7 @@ use crate::output::console::print;
 use holdfast_local::exit::Exit;
 use holdfast_local::files::{self, layout_path};
 use holdfast_local::lock::{self, DirectoryLock};
-use holdfast_local::{LocalError, pids};
+use holdfast_local::{LocalError, machine, pids};
 use nix::sys::signal::Signal;
 
 /// `down`.
@@ -17,7 +17,9 @@ use nix::sys::signal::Signal;
 pub async fn down(args: &DirArgs) -> Result<Exit, CliError> {
     let dir = std::fs::canonicalize(&args.dir)
         .map_err(|e| CliError::invalid(e).context(format!("failed to access {}", args.dir.display())))?;
-    if !layout_path(&dir).exists() {
+    let is_machine = machine::is_machine(&dir);
+    let subject = if is_machine { "machine" } else { "cluster" };
+    if !layout_path(&dir).exists() && !is_machine {
         return Err(no_cluster(&dir));
     }
     let dir_lock = match DirectoryLock::acquire(&dir) {
@@ -26,7 +28,7 @@ pub async fn down(args: &DirArgs) -> Result<Exit, CliError> {
             supervisor: Some(supervisor),
             ..
         }) => {
-            print(&format!("stopping the cluster in {}\n", dir.display()));
+            print(&format!("stopping the {subject} in {}\n", dir.display()));
             pids::send(supervisor, Signal::SIGTERM);
             pids::send(supervisor, Signal::SIGCONT);
             let left = pids::wait_gone(&[supervisor], STOP_TIMEOUT).await;
@@ -52,7 +54,7 @@ pub async fn down(args: &DirArgs) -> Result<Exit, CliError> {
         print(&format!("stopped {left} processes that had no supervisor\n"));
     }
     // Said first: a full disk must not hide it.
-    print("the cluster is stopped\n");
+    print(&format!("the {subject} is stopped\n"));
     if files::cluster_path(&dir).exists() {
         files::clear_processes(&dir)?;
     }

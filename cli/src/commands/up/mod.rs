@@ -28,7 +28,7 @@ use holdfast_local::ports::PortLocks;
 use holdfast_local::settings::{self, SettingsRollback, overridden};
 use holdfast_local::supervisor::SupervisorHandle;
 use holdfast_local::supervisor::events::{self, SupervisorEvents};
-use holdfast_local::{certificates, connect, zookeeper};
+use holdfast_local::{certificates, connect, machine, zookeeper};
 use holdfast_rest::client::{RestClient, RestRequest};
 use holdfast_rest::model::{JobsOverview, is_terminal_state};
 use std::path::{Path, PathBuf};
@@ -49,6 +49,13 @@ const STOP_TIMEOUT: Duration = Duration::from_secs(60);
 pub async fn up(args: &UpArgs) -> Result<Exit, CliError> {
     // A wrong script is rejected before anything is started.
     let scripts = scripts(&args.jobs)?;
+    if machine::is_machine(&args.dir) {
+        return Err(CliError::usage(format!(
+            "{} belongs to a machine of a cluster: repeat its `holdfast init` or `holdfast join` to start it, or choose \
+             another directory with --dir",
+            args.dir.display()
+        )));
+    }
     let dir = launcher::create_dir(&args.dir)?;
     let dir_lock = DirectoryLock::acquire_after_exit(&dir, KILL_TIMEOUT).await?;
     let left = lock::stop_orphans(&dir).await;

@@ -52,9 +52,8 @@ const PROVIDERS: [&str; 4] = [
     ".IPAuthenticationProvider",
 ];
 
-const QUORUM: &str = "coordinators authenticate each other with mutual TLS; set 'security.ssl.internal.enabled', \
-                      'security.ssl.internal.keystore' and 'security.ssl.internal.truststore' with --config or -D. \
-                      `holdfast certificates` generates the files";
+const QUORUM: &str = "coordinators authenticate each other with mutual TLS; set 'security.key-file' with --config or \
+                      -D, or 'security.ssl.internal.enabled' with your own certificates. `holdfast key create` generates the key";
 const REVOCATION: &str = "revocation is not checked; list the admitted certificates in \
                           'security.ssl.zookeeper.cert.fingerprint', and remove this key";
 

@@ -20,6 +20,7 @@ use holdfast_common::config::load::{Entry, LoadError, Loaded, Origin, Problem, a
 use holdfast_common::config::peers::format_peers;
 use holdfast_common::config::{ConfigOption, Configuration, options};
 use holdfast_common::limits::ZOOKEEPER_REQUEST_BYTES_MAX;
+use holdfast_runtime::security::{Endpoint, is_protected};
 use servers::{ClientAddress, EnsembleServer, SERVER_FORM, parse_port};
 use std::path::{Path, PathBuf};
 
@@ -418,7 +419,7 @@ impl ZooCfg {
 
     /// Renames, refuses or lists each key that is left.
     fn remaining_keys(&mut self) {
-        let has_internal_tls = self.overrides.get(&options::SSL_INTERNAL) == Ok(true);
+        let has_internal_tls = is_protected(Endpoint::Internal, &self.overrides) == Ok(true);
         let jaas = options::ZOOKEEPER_JAAS_FILE.info.key;
         let has_users = self.overrides.is_set(jaas)
             || self

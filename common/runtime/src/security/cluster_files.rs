@@ -32,6 +32,7 @@ static CONFIGURED: OnceLock<Vec<(&'static str, PathBuf)>> = OnceLock::new();
 
 pub(super) fn install(config: &Configuration) {
     let secrets = [
+        &options::KEY_FILE,
         &options::SSL_INTERNAL_KEYSTORE,
         &options::SSL_INTERNAL_KEY_FILE,
         &options::SSL_REST_KEYSTORE,
@@ -134,7 +135,10 @@ impl ClusterFiles {
         }
         let name = path.file_name()?;
         let is_secret = GENERATED_SECRETS.iter().any(|secret| name == *secret);
-        match is_secret && path.with_file_name(GENERATED_AUTHORITY).exists() {
+        // Users copy these to any place.
+        let is_key = path.extension().is_some_and(|end| end == "token" || end == "key")
+            && starts_with(path, super::keys::LINE_PREFIX.as_bytes());
+        match is_key || is_secret && path.with_file_name(GENERATED_AUTHORITY).exists() {
             true => Some(ClusterFileKind::Generated),
             false => self.directory(path.parent()?),
         }
@@ -207,6 +211,8 @@ mod tests {
             ("tls/change.token", b""),
             ("tls/db-password", b""),
             ("own.keytab", b""),
+            ("data/join.token", b"holdfast-cluster-"),
+            ("data/shop.token", b"of a database"),
             ("data/identity", b"a table's file with that name"),
             ("data/client.pem", b""),
         ] {
@@ -231,6 +237,8 @@ mod tests {
             ("data/hard.csv", Some(ClusterFileKind::Configured("keytab"))),
             ("raft/../data/identity", None),
             ("data/client.pem", None),
+            ("data/join.token", Some(ClusterFileKind::Generated)),
+            ("data/shop.token", None),
             ("data/broken/output", None),
             ("storage/output", None),
             ("tls/db-password", None),

@@ -3,16 +3,23 @@
 //! [`Security::install`] applies to the whole process. Without it, as in the simulators, every connection is plaintext.
 
 pub mod cluster_files;
+pub mod exposure;
+pub mod keys;
 pub mod local_users;
 mod tokens;
 
 pub use tokens::{TokenHolder, TokenRole, Tokens, read_tokens};
 
-use crate::tls::TlsContext;
 use crate::tls::keystore::{self, KeyStoreError};
+use crate::tls::{OwnCertificate, TlsContext};
 use holdfast_common::clock::SharedClock;
-use holdfast_common::config::{ConfigError, Configuration, options};
+use holdfast_common::config::address::{bare, is_unspecified};
+use holdfast_common::config::peers::host_of;
+use holdfast_common::config::{ConfigError, Configuration, options, validation};
 use holdfast_common::limits::CERTIFICATE_EXPIRY_WARNING;
+use keys::{KeyError, KeyKind, KeyRing};
+use parking_lot::Mutex;
+use rustls::pki_types::ServerName;
 use std::fs::Permissions;
 use std::net::SocketAddr;
 use std::os::unix::fs::{MetadataExt as _, PermissionsExt as _};
@@ -87,6 +94,9 @@ pub enum SecurityError {
     EmptyTruststore(#[from] rustls::server::VerifierBuilderError),
     #[error("failed to set up TLS: {0}")]
     Tls(#[from] rustls::Error),
+    /// The key yields no certificate.
+    #[error("failed to set up TLS: {0}")]
+    Key(#[from] KeyError),
     /// An item of `security.loopback.allowed-users` names nothing.
     #[error(
         "'security.loopback.allowed-users' has '{0}', which is no user or @group of this machine; correct or remove it"
@@ -105,6 +115,9 @@ pub enum SecurityFileError {
     /// It is not a usable store.
     #[error(transparent)]
     KeyStore(#[from] KeyStoreError),
+    /// It has no usable key of the cluster.
+    #[error(transparent)]
+    Key(#[from] KeyError),
     /// Its certificate has expired or is not valid yet.
     #[error("its certificate is valid only from {from} to {until}; renew it, or correct the clock")]
     OutsideValidity {
@@ -134,7 +147,7 @@ impl SecurityError {
                 SecurityFileError::Io(error) => error.kind() == std::io::ErrorKind::NotFound,
                 SecurityFileError::KeyStore(error) => matches!(error, Damaged | NoCertificate | NoKey),
                 SecurityFileError::OutsideValidity { .. } => true,
-                SecurityFileError::InvalidToken { .. } => false,
+                SecurityFileError::InvalidToken { .. } | SecurityFileError::Key(_) => false,
             },
             Self::EmptyTruststore(_) => true,
             _ => false,
@@ -150,17 +163,80 @@ impl SecurityError {
     }
 }
 
+/// The file of `security.key-file`, and what it had when it was last usable.
+struct ProcessKeyFile {
+    path: String,
+    /// The kind that the process needs.
+    kind: KeyKind,
+    current: Mutex<KeyRing>,
+}
+
+impl ProcessKeyFile {
+    fn read(path: &str, needed: KeyKind) -> Result<KeyRing, SecurityError> {
+        let key = options::KEY_FILE.info.key;
+        let keys = KeyRing::read_named(key, path)?;
+        let found = keys.kind();
+        keys.derive(needed)
+            .ok_or_else(|| SecurityError::file(key, path, KeyError::WrongKind { found, needed }))
+    }
+
+    /// Whether the keys have changed.
+    fn reload(&self) -> Result<bool, SecurityError> {
+        let keys = Self::read(&self.path, self.kind)?;
+        let is_changed = std::mem::replace(&mut *self.current.lock(), keys.clone()) != keys;
+        if is_changed {
+            tracing::info!(keys = keys.ids().join(","), "reloaded the cluster's keys");
+        }
+        Ok(is_changed)
+    }
+}
+
+/// The keys that the settings name, if any.
+///
+/// # Errors
+/// If their file cannot be used.
+pub fn configured_keys(config: &Configuration) -> Result<Option<KeyRing>, SecurityError> {
+    let read = |path: String| KeyRing::read_named(options::KEY_FILE.info.key, &path);
+    config.get_optional(&options::KEY_FILE)?.map(read).transpose()
+}
+
+/// The names and addresses by which clients may know a coordinator's REST port.
+fn rest_names(config: &Configuration) -> Vec<String> {
+    let options = [
+        &options::REST_ADDRESS,
+        &options::REST_BIND_ADDRESS,
+        &options::REST_ALLOWED_HOSTS,
+    ];
+    let mut lists = Vec::from_iter(
+        options
+            .into_iter()
+            .filter_map(|option| config.get_optional(option).ok()?),
+    );
+    lists.extend(validation::own_entry(config).map(|(_, address)| address));
+    lists.extend(std::fs::read_to_string("/proc/sys/kernel/hostname"));
+    lists.push("localhost,127.0.0.1,::1".to_owned());
+    let items = lists.iter().flat_map(|list| list.split(',')).map(str::trim);
+    let host = |item: &str| {
+        let is_name = |name: &&str| ServerName::try_from(*name).is_ok() && !is_unspecified(name);
+        let candidates = [Some(item), host_of(item)].into_iter().flatten();
+        candidates.map(bare).find(is_name).map(str::to_owned)
+    };
+    Vec::from_iter(std::collections::BTreeSet::from_iter(items.filter_map(host)))
+}
+
 /// The certificates and tokens of a coordinator, a worker or a gateway.
 pub struct Security {
     contexts: Vec<Arc<TlsContext>>,
     tokens: Option<Tokens>,
+    key_file: Option<ProcessKeyFile>,
     /// Unauthenticated peers can occupy only this one thread with handshakes.
     runtime: Runtime,
 }
 
 impl Security {
     /// Loads the certificates and tokens that the configuration names, if any. Call it outside of a runtime.
-    /// `for_clients` lists the endpoints that the process serves besides the internal one, which every process has.
+    /// `for_clients` lists the endpoints that the process serves besides the internal one, which every process has. A worker
+    /// serves none, and needs only the workers' key.
     ///
     /// # Errors
     /// If a file cannot be used. The call can then be repeated.
@@ -171,18 +247,32 @@ impl Security {
     ) -> Result<(), SecurityError> {
         local_users::install(config)?;
         cluster_files::install(config);
-        let mut contexts = Vec::from_iter(TlsContext::if_enabled(Endpoint::Internal, config)?);
+        exposure::set_insecure(config.get(&options::INSECURE)?);
+        let kind = match for_clients {
+            [] => KeyKind::Worker,
+            _ => KeyKind::Cluster,
+        };
+        let path = config.get_optional(&options::KEY_FILE)?;
+        let keys = path
+            .as_deref()
+            .map(|path| ProcessKeyFile::read(path, kind))
+            .transpose()?;
+        let own = keys.as_ref().map(|keys| (keys, OwnCertificate::Internal(kind)));
+        let mut contexts = Vec::from_iter(TlsContext::of_process(Endpoint::Internal, config, own)?);
         let mut tokens = None;
         if for_clients.contains(&Endpoint::Rest) {
             // Not checked with the settings' file: `up --secure` adds the second key later.
             if config.get(&options::SSL_REST_MUTUAL)? && !config.get(&options::SSL_REST)? {
                 return Err(SecurityError::AuthenticationWithoutTls);
             }
-            contexts.extend(TlsContext::if_enabled(Endpoint::Rest, config)?);
-            tokens = Tokens::load(config)?;
+            let own = keys
+                .as_ref()
+                .map(|keys| (keys, OwnCertificate::Rest(rest_names(config))));
+            contexts.extend(TlsContext::of_process(Endpoint::Rest, config, own)?);
+            tokens = Tokens::load(config, keys.as_ref())?;
         }
         if for_clients.contains(&Endpoint::ZooKeeper) {
-            contexts.extend(TlsContext::if_enabled(Endpoint::ZooKeeper, config)?);
+            contexts.extend(TlsContext::of_process(Endpoint::ZooKeeper, config, None)?);
         }
         if contexts.is_empty() && tokens.is_none() {
             return Ok(());
@@ -196,6 +286,11 @@ impl Security {
         let installed = INSTALLED.get_or_init(|| Self {
             contexts,
             tokens,
+            key_file: path.zip(keys).map(|(path, keys)| ProcessKeyFile {
+                path,
+                kind,
+                current: Mutex::new(keys),
+            }),
             runtime,
         });
         installed.runtime.spawn(installed.watch(clock));
@@ -221,9 +316,17 @@ impl Security {
 
     /// Takes the files that have changed. Returns what an operator must see to.
     fn reload(&self, now_ms: u64) -> Vec<String> {
-        let renewals = self.contexts.iter().map(|tls| tls.reload());
-        let mut warnings: Vec<String> = renewals
-            .chain(self.tokens.iter().map(Tokens::reload))
+        let key_change = self.key_file.as_ref().map_or(Ok(false), ProcessKeyFile::reload);
+        let keys = key_ring();
+        let mut outcomes = Vec::from_iter(self.contexts.iter().map(|tls| tls.reload(keys.as_ref())));
+        outcomes.extend(self.tokens.iter().map(Tokens::reload));
+        if let (Ok(true), Some(keys)) = (&key_change, &keys) {
+            self.tokens.iter().for_each(|tokens| tokens.derive_from(keys));
+            exposure::note_trust_change();
+        }
+        let mut warnings: Vec<String> = outcomes
+            .into_iter()
+            .chain([key_change.map(drop)])
             .filter_map(Result::err)
             .map(|error| format!("{error}; the previously loaded contents stay in use"))
             .collect();
@@ -251,7 +354,19 @@ pub(crate) fn handshake_runtime() -> Option<tokio::runtime::Handle> {
 /// This coordinator's tokens; `None` if REST asks for none.
 #[must_use]
 pub fn tokens() -> Option<&'static Tokens> {
+    known_tokens().filter(|tokens| tokens.are_required())
+}
+
+/// The tokens that this coordinator recognises, also while REST asks for none.
+#[must_use]
+pub fn known_tokens() -> Option<&'static Tokens> {
     INSTALLED.get()?.tokens.as_ref()
+}
+
+/// This process's present keys, of the kind that its role needs.
+#[must_use]
+pub fn key_ring() -> Option<KeyRing> {
+    Some(INSTALLED.get()?.key_file.as_ref()?.current.lock().clone())
 }
 
 /// When this process's certificates expire, in milliseconds since the epoch.
@@ -305,21 +420,32 @@ pub fn make_private(directory: &Path, closed: u32) {
     }
 }
 
-/// Warns of a listener that other machines reach and that lacks a protection.
+/// Whether these settings keep strangers from an endpoint, and encrypt it.
+///
+/// # Errors
+/// If a setting is invalid.
+pub fn is_protected(endpoint: Endpoint, config: &Configuration) -> Result<bool, ConfigError> {
+    let has_key = config.is_set(options::KEY_FILE.info.key);
+    let token_files = [&options::REST_ADMIN_TOKENS, &options::REST_READ_ONLY_TOKENS];
+    let has_tokens = token_files.iter().any(|option| config.is_set(option.info.key));
+    Ok(match endpoint {
+        Endpoint::Internal => has_key || config.get(&options::SSL_INTERNAL)?,
+        Endpoint::Rest => {
+            has_key
+                || config.get(&options::SSL_REST)? && (has_tokens || config.get(&options::SSL_REST_MUTUAL)?)
+        }
+        Endpoint::ZooKeeper => config.is_set(options::ZOOKEEPER_SECURE_PORT.info.key),
+    })
+}
+
+/// Warns of a port for ZooKeeper's clients that other machines reach without TLS. Other open ports are problems of the cluster.
 pub(crate) fn warn_if_open(endpoint: Endpoint, address: SocketAddr) {
-    let tls = tls(endpoint);
-    let mut keys = Vec::new();
-    if tls.is_none() {
-        keys.push(match endpoint {
-            Endpoint::ZooKeeper => format!("'{}'", options::ZOOKEEPER_SECURE_PORT.info.key),
-            Endpoint::Internal | Endpoint::Rest => format!("'security.ssl.{}.enabled'", endpoint.name()),
-        });
-    }
-    if endpoint == Endpoint::Rest && tokens().is_none() && !tls.is_some_and(|tls| tls.is_mutual) {
-        keys.push(format!("'{}'", options::REST_ADMIN_TOKENS.info.key));
-    }
-    if !keys.is_empty() && !address.ip().to_canonical().is_loopback() {
-        tracing::warn!(%address, "this port is open to the network: secure it with {}", keys.join(" and "));
+    if endpoint == Endpoint::ZooKeeper
+        && tls(endpoint).is_none()
+        && !address.ip().to_canonical().is_loopback()
+    {
+        let key = options::ZOOKEEPER_SECURE_PORT.info.key;
+        tracing::warn!(%address, "this port is open to the network: secure it with '{key}'");
     }
 }
 

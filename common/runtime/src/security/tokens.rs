@@ -1,7 +1,8 @@
 //! The read-only and admin tokens of the REST interface, from files with one token per line, optionally followed by its
-//! name. Does not know which request needs which role.
+//! name, and from the cluster's key. Does not know which request needs which role.
 
-use super::{SecurityError, SecurityFileError};
+use super::keys::{KeyKind, KeyRing};
+use super::{SecurityError, SecurityFileError, exposure};
 use crate::tls::keystore;
 use holdfast_common::config::{Configuration, options};
 use parking_lot::Mutex;
@@ -9,13 +10,19 @@ use ring::digest::{SHA256, digest};
 
 /// Nothing slows guessing down, so a token must be too long for it.
 pub(super) const TOKEN_BYTES_MIN: usize = 16;
+/// The most tokens of one request that are compared. A client sends one for each of its keys.
+const BEARERS_MAX: usize = 8;
 
 /// What a token allows. The greater includes the lesser.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub enum TokenRole {
+    /// That of the workers' key: only to join as a worker, which the next two do not include.
+    Worker,
     /// To see the state of the cluster and its jobs.
     ReadOnly,
     Admin,
+    /// That of the cluster key: also to join.
+    Cluster,
 }
 
 /// Who has sent a token.
@@ -40,11 +47,18 @@ struct TokenFile {
 }
 
 /// The tokens that a coordinator accepts.
-pub struct Tokens(Vec<TokenFile>);
+pub struct Tokens {
+    files: Vec<TokenFile>,
+    /// Those of the cluster's keys.
+    derived: Mutex<Vec<(TokenRole, NamedToken)>>,
+}
 
 impl Tokens {
-    /// `None` if the settings name no file.
-    pub(super) fn load(config: &Configuration) -> Result<Option<Self>, SecurityError> {
+    /// `None` if the settings name no file, and there is no key.
+    pub(super) fn load(
+        config: &Configuration,
+        keys: Option<&KeyRing>,
+    ) -> Result<Option<Self>, SecurityError> {
         let mut files = Vec::new();
         for (role, option) in [
             (TokenRole::Admin, &options::REST_ADMIN_TOKENS),
@@ -61,13 +75,40 @@ impl Tokens {
                 });
             }
         }
-        Ok((!files.is_empty()).then_some(Self(files)))
+        let tokens = Self {
+            files,
+            derived: Mutex::default(),
+        };
+        keys.inspect(|keys| tokens.derive_from(keys));
+        Ok((!tokens.files.is_empty() || keys.is_some()).then_some(tokens))
+    }
+
+    pub(super) fn derive_from(&self, keys: &KeyRing) {
+        let mut derived = Vec::new();
+        for (kind, role) in [
+            (KeyKind::Cluster, TokenRole::Cluster),
+            (KeyKind::Admin, TokenRole::Admin),
+            (KeyKind::ReadOnly, TokenRole::ReadOnly),
+            (KeyKind::Worker, TokenRole::Worker),
+        ] {
+            let bearers = keys.derive(kind).map(|keys| keys.bearer()).unwrap_or_default();
+            derived.extend(bearers.split_terminator(',').map(|secret| {
+                let (secret, name) = (secret.to_owned(), kind.file_name().to_owned());
+                (role, NamedToken { secret, name })
+            }));
+        }
+        *self.derived.lock() = derived;
+    }
+
+    /// Clients that had no token before the cluster got its key need none while that is optional.
+    pub(super) fn are_required(&self) -> bool {
+        !self.files.is_empty() || !exposure::is_key_optional()
     }
 
     /// A file that cannot be read does not keep the other one's tokens from being withdrawn.
     pub(super) fn reload(&self) -> Result<(), SecurityError> {
         let mut outcome = Ok(());
-        for file in &self.0 {
+        for file in &self.files {
             match read_named(file.key, &file.path) {
                 Ok(tokens) => *file.tokens.lock() = tokens,
                 Err(error) => outcome = Err(error),
@@ -80,26 +121,44 @@ impl Tokens {
     #[must_use]
     pub fn holder_of(&self, token: &str) -> Option<TokenHolder> {
         // The time that a comparison of hashes takes says nothing about a token.
-        let given = digest(&SHA256, token.as_bytes());
-        let matches =
-            |known: &&NamedToken| digest(&SHA256, known.secret.as_bytes()).as_ref() == given.as_ref();
-        let holders = self.0.iter().filter_map(|file| {
-            let name = file.tokens.lock().iter().find(matches)?.name.clone();
-            Some(TokenHolder {
-                role: file.role,
-                name,
+        let holder = |role, known: &NamedToken, given: &str| {
+            let hashes = [known.secret.as_str(), given].map(|text| digest(&SHA256, text.as_bytes()));
+            (hashes[0].as_ref() == hashes[1].as_ref()).then(|| TokenHolder {
+                role,
+                name: known.name.clone(),
             })
-        });
-        holders.max_by_key(|holder| holder.role)
+        };
+        let mut holders = Vec::new();
+        for file in &self.files {
+            holders.extend(
+                file.tokens
+                    .lock()
+                    .iter()
+                    .find_map(|known| holder(file.role, known, token)),
+            );
+        }
+        let derived = self.derived.lock();
+        for given in token.split(',').take(BEARERS_MAX) {
+            holders.extend(
+                derived
+                    .iter()
+                    .find_map(|(role, known)| holder(*role, known, given)),
+            );
+        }
+        holders.into_iter().max_by_key(|holder| holder.role)
     }
 
     /// The token with which this coordinator looks at the others: the first of the least right.
     #[must_use]
     pub fn internal_token(&self) -> Option<String> {
-        self.0
-            .iter()
-            .rev()
-            .find_map(|file| Some(file.tokens.lock().first()?.secret.clone()))
+        let mut files = self.files.iter().rev();
+        let of_file = files.find_map(|file| Some(file.tokens.lock().first()?.secret.clone()));
+        of_file.or_else(|| {
+            let derived = self.derived.lock();
+            let read_only = derived.iter().filter(|(role, _)| *role == TokenRole::ReadOnly);
+            let secrets = Vec::from_iter(read_only.map(|(_, token)| token.secret.as_str()));
+            (!secrets.is_empty()).then(|| secrets.join(","))
+        })
     }
 }
 

@@ -1,19 +1,16 @@
-//! The TLS context of one endpoint, for both accepting and connecting: reads the stores that the options name, and builds the
-//! rustls configurations.
+//! The TLS context of one endpoint, for both accepting and connecting.
 
-use super::keystore::{self, KeyStoreContents};
-use super::verifier::CertificateVerifier;
-use crate::security::{Endpoint, SecurityError, SecurityFileError};
+use super::configs::{LoadedConfig, StoreFiles};
+use super::issued::{IssuedTls, OwnCertificate};
+use crate::security::keys::KeyRing;
+use crate::security::{self, Endpoint, SecurityError, exposure};
 use crate::{ByteStream, NetStream};
 use holdfast_common::config::address::bare;
-use holdfast_common::config::{ConfigOption, Configuration, options};
+use holdfast_common::config::{Configuration, options};
 use holdfast_common::limits::CONNECT_DEADLINE;
 use parking_lot::Mutex;
-use rustls::client::Resumption;
 use rustls::pki_types::{ServerName, UnixTime};
-use rustls::server::NoServerSessionStorage;
-use rustls::sign::{CertifiedKey, SingleCertAndKey};
-use rustls::{ClientConfig, ServerConfig};
+use rustls::server::danger::ClientCertVerifier as _;
 use std::io;
 use std::sync::Arc;
 use std::time::Duration;
@@ -26,195 +23,20 @@ const HANDSHAKE_LOG_INTERVAL: Duration = Duration::from_secs(10);
 /// A peer with an expired certificate counts for so long after its last attempt. It tries again within seconds.
 const EXPIRED_PEER_AGE_MAX: Duration = Duration::from_secs(15);
 
-type StringOption = &'static ConfigOption<String>;
-
-struct SslOptions {
-    keystore: StringOption,
-    keystore_password: StringOption,
-    key_file: StringOption,
-    key_password: StringOption,
-    truststore: StringOption,
-    truststore_password: StringOption,
-    fingerprint: StringOption,
-}
-
-fn keys(endpoint: Endpoint) -> SslOptions {
-    match endpoint {
-        Endpoint::Internal => SslOptions {
-            keystore: &options::SSL_INTERNAL_KEYSTORE,
-            keystore_password: &options::SSL_INTERNAL_KEYSTORE_PASSWORD,
-            key_file: &options::SSL_INTERNAL_KEY_FILE,
-            key_password: &options::SSL_INTERNAL_KEY_PASSWORD,
-            truststore: &options::SSL_INTERNAL_TRUSTSTORE,
-            truststore_password: &options::SSL_INTERNAL_TRUSTSTORE_PASSWORD,
-            fingerprint: &options::SSL_INTERNAL_FINGERPRINT,
-        },
-        Endpoint::Rest => SslOptions {
-            keystore: &options::SSL_REST_KEYSTORE,
-            keystore_password: &options::SSL_REST_KEYSTORE_PASSWORD,
-            key_file: &options::SSL_REST_KEY_FILE,
-            key_password: &options::SSL_REST_KEY_PASSWORD,
-            truststore: &options::SSL_REST_TRUSTSTORE,
-            truststore_password: &options::SSL_REST_TRUSTSTORE_PASSWORD,
-            fingerprint: &options::SSL_REST_FINGERPRINT,
-        },
-        Endpoint::ZooKeeper => SslOptions {
-            keystore: &options::SSL_ZOOKEEPER_KEYSTORE,
-            keystore_password: &options::SSL_ZOOKEEPER_KEYSTORE_PASSWORD,
-            key_file: &options::SSL_ZOOKEEPER_KEY_FILE,
-            key_password: &options::SSL_ZOOKEEPER_KEY_PASSWORD,
-            truststore: &options::SSL_ZOOKEEPER_TRUSTSTORE,
-            truststore_password: &options::SSL_ZOOKEEPER_TRUSTSTORE_PASSWORD,
-            fingerprint: &options::SSL_ZOOKEEPER_FINGERPRINT,
-        },
-    }
-}
-
-/// A file as it was read.
-#[derive(PartialEq)]
-struct StoreFile {
-    key: &'static str,
-    path: String,
-    bytes: Vec<u8>,
-}
-
-impl StoreFile {
-    fn read(config: &Configuration, option: StringOption) -> Result<Option<Self>, SecurityError> {
-        let Some(path) = config.get_optional(option)? else {
-            return Ok(None);
-        };
-        let key = option.info.key;
-        let bytes = keystore::read(&path).map_err(|e| SecurityError::file(key, &path, e))?;
-        Ok(Some(Self { key, path, bytes }))
-    }
-
-    fn invalid(&self, reason: impl Into<SecurityFileError>) -> SecurityError {
-        SecurityError::file(self.key, &self.path, reason)
-    }
-
-    fn open(&self, password: &str, key_password: Option<&str>) -> Result<KeyStoreContents, SecurityError> {
-        keystore::open(&self.bytes, password, key_password).map_err(|e| self.invalid(e))
-    }
-}
-
-#[derive(PartialEq)]
-struct StoreFiles {
-    keystore: Option<StoreFile>,
-    key_file: Option<StoreFile>,
-    truststore: Option<StoreFile>,
-}
-
-impl StoreFiles {
-    fn read(config: &Configuration, keys: &SslOptions) -> Result<Self, SecurityError> {
-        Ok(Self {
-            keystore: StoreFile::read(config, keys.keystore)?,
-            key_file: StoreFile::read(config, keys.key_file)?,
-            truststore: StoreFile::read(config, keys.truststore)?,
-        })
-    }
-
-    /// The own certificate, and its expiry since the epoch.
-    fn identity(
-        &self,
-        config: &Configuration,
-        keys: &SslOptions,
-    ) -> Result<Option<(CertifiedKey, Duration)>, SecurityError> {
-        let Some(store) = &self.keystore else {
-            return Ok(None);
-        };
-        let password = config.get_optional(keys.keystore_password)?.unwrap_or_default();
-        let key_password = config.get_optional(keys.key_password)?;
-        let key_password = key_password.as_deref().or(Some(&password));
-        let mut contents = store.open(&password, key_password)?;
-        if let Some(file) = &self.key_file {
-            contents.key = file.open(&password, key_password)?.key;
-        }
-        let identity = contents.identity().map_err(|e| store.invalid(e))?;
-        let (from, until) = (identity.cert.iter())
-            .filter_map(|certificate| keystore::validity(certificate))
-            .reduce(|a, b| (a.0.max(b.0), a.1.min(b.1)))
-            .ok_or_else(|| store.invalid(keystore::KeyStoreError::Damaged))?;
-        if !(from.as_secs()..=until.as_secs()).contains(&UnixTime::now().as_secs()) {
-            let (from, until) = (keystore::date(from), keystore::date(until));
-            return Err(store.invalid(SecurityFileError::OutsideValidity { from, until }));
-        }
-        Ok(Some((identity, until)))
-    }
-}
-
-/// What new connections use.
-struct LoadedConfig {
-    stores: StoreFiles,
-    client: Arc<ClientConfig>,
-    /// `None` for a client without a certificate, as is the expiry.
-    server: Option<Arc<ServerConfig>>,
-    expires: Option<Duration>,
-}
-
-impl LoadedConfig {
-    fn new(
-        endpoint: Endpoint,
-        is_mutual: bool,
-        config: &Configuration,
-        stores: StoreFiles,
-    ) -> Result<Self, SecurityError> {
-        let keys = keys(endpoint);
-        let (identity, expires) = stores.identity(config, &keys)?.unzip();
-        let password = config.get_optional(keys.truststore_password)?.unwrap_or_default();
-        let (listed, checks_host) = match &stores.truststore {
-            Some(store) => (
-                store.open(&password, None)?.certificates,
-                endpoint == Endpoint::Rest && config.get(&options::SSL_REST_VERIFY_HOST)?,
-            ),
-            // Public authorities issue certificates to everyone: they admit no client, and a server only by its host name.
-            None if is_mutual => {
-                return Err(SecurityError::MissingTruststore(keys.truststore.info.key));
-            }
-            None => (super::client::system_roots(), true),
-        };
-        let own = identity.as_ref().and_then(|own| own.cert.first().cloned());
-        let fingerprints = config.get_optional(keys.fingerprint)?.unwrap_or_default();
-        let verifier = Arc::new(CertificateVerifier::for_cluster(
-            listed,
-            own,
-            &fingerprints,
-            checks_host,
-        )?);
-        let identity = identity.map(|own| Arc::new(SingleCertAndKey::from(own)));
-
-        let mut client = super::client::with_verifier(verifier.clone(), identity.clone())?;
-        // A resumed session would not check whether the certificate has expired since.
-        client.resumption = Resumption::disabled();
-
-        let server = ServerConfig::builder_with_provider(super::crypto_provider())
-            .with_safe_default_protocol_versions()?;
-        let server = match is_mutual {
-            true => server.with_client_cert_verifier(verifier),
-            false => server.with_no_client_auth(),
-        };
-        let server = identity.map(|own| {
-            let mut server = server.with_cert_resolver(own);
-            server.session_storage = Arc::new(NoServerSessionStorage {});
-            server.send_tls13_tickets = 0;
-            if endpoint == Endpoint::Internal {
-                // Other gRPC libraries insist on it.
-                server.alpn_protocols = vec![b"h2".to_vec()];
-            }
-            Arc::new(server)
-        });
-        Ok(Self {
-            stores,
-            client: Arc::new(client),
-            server,
-            expires,
-        })
-    }
+/// What the peer of an internal connection may do.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum PeerRights {
+    /// It has the cluster key, or the cluster does not distinguish its processes.
+    All,
+    Worker,
 }
 
 /// The certificate that is shown at an endpoint, and those that are accepted there.
 pub struct TlsContext {
     pub(crate) endpoint: Endpoint,
     pub(crate) is_mutual: bool,
+    /// The certificates follow from the cluster's key alone.
+    pub(crate) is_issued: bool,
     config: Configuration,
     loaded: Mutex<LoadedConfig>,
     last_logged: Mutex<Option<Instant>>,
@@ -223,52 +45,124 @@ pub struct TlsContext {
 }
 
 impl TlsContext {
-    /// Reads the files that the settings name for an endpoint.
-    ///
-    /// # Errors
-    /// If one cannot be used, or the own certificate is not valid now.
-    pub fn load(endpoint: Endpoint, config: &Configuration) -> Result<Arc<Self>, SecurityError> {
+    fn new(
+        endpoint: Endpoint,
+        config: &Configuration,
+        stores: Option<StoreFiles>,
+        issued: Option<IssuedTls>,
+    ) -> Result<Arc<Self>, SecurityError> {
         let is_mutual = match endpoint {
             Endpoint::Internal => true,
             Endpoint::Rest => config.get(&options::SSL_REST_MUTUAL)?,
             Endpoint::ZooKeeper => config.get(&options::SSL_ZOOKEEPER_MUTUAL)?,
         };
-        let stores = StoreFiles::read(config, &keys(endpoint))?;
         Ok(Arc::new(Self {
             endpoint,
             is_mutual,
+            is_issued: stores.is_none(),
             config: config.clone(),
-            loaded: Mutex::new(LoadedConfig::new(endpoint, is_mutual, config, stores)?),
+            loaded: Mutex::new(LoadedConfig::new(endpoint, is_mutual, config, stores, issued)?),
             last_logged: Mutex::default(),
             expired_peer: Mutex::default(),
         }))
     }
 
-    /// As [`Self::load`], if the settings switch the endpoint's TLS on.
+    /// Reads the files that the settings name for an endpoint.
     ///
     /// # Errors
-    /// As there.
+    /// If one cannot be used, or the own certificate is not valid now.
+    pub fn load(endpoint: Endpoint, config: &Configuration) -> Result<Arc<Self>, SecurityError> {
+        Self::new(endpoint, config, Some(StoreFiles::read(config, endpoint)?), None)
+    }
+
+    /// For a client that trusts only the cluster of these keys.
+    ///
+    /// # Errors
+    /// If they are tokens, and the endpoint needs a certificate.
+    pub fn of_keys(endpoint: Endpoint, keys: &KeyRing) -> Result<Arc<Self>, SecurityError> {
+        let issued = IssuedTls::new(keys, OwnCertificate::of_client(endpoint, keys), UnixTime::now())?;
+        Self::new(endpoint, &Configuration::new(), None, Some(issued))
+    }
+
+    /// For a client with a process's settings, if they give the endpoint certificates or a key.
+    ///
+    /// # Errors
+    /// As [`Self::load`].
     pub fn if_enabled(
         endpoint: Endpoint,
         config: &Configuration,
     ) -> Result<Option<Arc<Self>>, SecurityError> {
-        let is_enabled = match endpoint {
-            Endpoint::Internal => config.get(&options::SSL_INTERNAL)?,
-            Endpoint::Rest => config.get(&options::SSL_REST)?,
-            Endpoint::ZooKeeper => config.is_set(options::ZOOKEEPER_SECURE_PORT.info.key),
+        let keys = security::configured_keys(config)?;
+        let own = keys
+            .as_ref()
+            .map(|keys| (keys, OwnCertificate::of_client(endpoint, keys)));
+        Self::of_process(endpoint, config, own)
+    }
+
+    /// `None` if the endpoint is plain. ZooKeeper's clients know nothing of the key.
+    pub(crate) fn of_process(
+        endpoint: Endpoint,
+        config: &Configuration,
+        own: Option<(&KeyRing, OwnCertificate)>,
+    ) -> Result<Option<Arc<Self>>, SecurityError> {
+        let (has_stores, uses_key) = match endpoint {
+            Endpoint::Internal => {
+                let has_stores = config.get(&options::SSL_INTERNAL)?;
+                (has_stores, !has_stores)
+            }
+            Endpoint::Rest => (config.get(&options::SSL_REST)?, true),
+            Endpoint::ZooKeeper => (config.is_set(options::ZOOKEEPER_SECURE_PORT.info.key), false),
         };
-        is_enabled.then(|| Self::load(endpoint, config)).transpose()
+        let stores = has_stores
+            .then(|| StoreFiles::read(config, endpoint))
+            .transpose()?;
+        let issue = |(keys, own)| IssuedTls::new(keys, own, UnixTime::now());
+        let issued = own.filter(|_| uses_key).map(issue).transpose()?;
+        (stores.is_some() || issued.is_some())
+            .then(|| Self::new(endpoint, config, stores, issued))
+            .transpose()
     }
 
     /// Compares contents: Kubernetes renews a Secret by swapping links.
-    pub(crate) fn reload(&self) -> Result<(), SecurityError> {
-        let stores = StoreFiles::read(&self.config, &keys(self.endpoint))?;
-        if self.loaded.lock().stores != stores {
-            let renewed = LoadedConfig::new(self.endpoint, self.is_mutual, &self.config, stores)?;
-            *self.loaded.lock() = renewed;
+    pub(crate) fn reload(&self, keys: Option<&KeyRing>) -> Result<(), SecurityError> {
+        let read = || StoreFiles::read(&self.config, self.endpoint);
+        let stores = (!self.is_issued).then(read).transpose()?;
+        let issued = self.loaded.lock().issued.clone();
+        let renew = |(issued, keys): (&IssuedTls, _)| issued.renewed(keys, UnixTime::now());
+        let renewed = issued.as_ref().zip(keys).map(renew).transpose()?.flatten();
+        if renewed.is_some() || self.loaded.lock().stores != stores {
+            let issued = renewed.or(issued);
+            let loaded = LoadedConfig::new(self.endpoint, self.is_mutual, &self.config, stores, issued)?;
+            *self.loaded.lock() = loaded;
             tracing::info!("reloaded the {} certificates", self.endpoint.name());
         }
         Ok(())
+    }
+
+    /// Whether the endpoint also serves and dials peers that have no key.
+    #[must_use]
+    pub fn accepts_plain_text(&self) -> bool {
+        self.is_issued && exposure::is_key_optional()
+    }
+
+    /// What the peer of an established connection may do by the present keys; `None` if it is no longer accepted.
+    pub(crate) fn rights_of(&self, stream: &NetStream) -> Option<PeerRights> {
+        let NetStream::Tls(stream) = stream else {
+            return self.accepts_plain_text().then_some(PeerRights::All);
+        };
+        let issued = self.loaded.lock().issued.clone();
+        let Some(issued) = issued else {
+            return Some(PeerRights::All);
+        };
+        let (certificate, intermediates) = stream.get_ref().1.peer_certificates()?.split_first()?;
+        let verifiers = [
+            (issued.coordinators, PeerRights::All),
+            (issued.peers, PeerRights::Worker),
+        ];
+        verifiers.into_iter().find_map(|(verifier, rights)| {
+            let verified = verifier.verify_client_cert(certificate, intermediates, UnixTime::now());
+            verified.ok().map(|_| rights)
+        })
     }
 
     pub(crate) fn expires_ms(&self) -> Option<u64> {
@@ -279,10 +173,36 @@ impl TlsContext {
         self.loaded.lock().server.clone().map(TlsAcceptor::from)
     }
 
-    /// The dialling side's handshake.
+    /// The dialling side's handshake. Where plain text is accepted, a peer without TLS is dialled again.
     pub(crate) async fn connect(&self, host: &str, tcp: TcpStream) -> io::Result<NetStream> {
         tcp.set_nodelay(true)?;
-        Ok(NetStream::Tls(Box::new(self.handshake(host, tcp).await?.into())))
+        let peer = tcp.peer_addr()?;
+        match self.handshake(host, tcp).await {
+            Ok(stream) => Ok(NetStream::Tls(Box::new(stream.into()))),
+            Err(error) if self.falls_back_after(&error) => {
+                let tcp = tokio::time::timeout(CONNECT_DEADLINE, TcpStream::connect(peer)).await??;
+                tcp.set_nodelay(true)?;
+                Ok(NetStream::Tcp(tcp))
+            }
+            Err(error) => Err(error),
+        }
+    }
+
+    fn falls_back_after(&self, error: &io::Error) -> bool {
+        self.accepts_plain_text()
+            && error.kind() != io::ErrorKind::TimedOut
+            && !is_certificate_rejection(error)
+    }
+
+    /// As [`Self::connect`], and refuses a worker at a coordinator's address.
+    pub(crate) async fn connect_to_coordinator(&self, host: &str, tcp: TcpStream) -> io::Result<NetStream> {
+        let stream = self.connect(host, tcp).await?;
+        match self.endpoint != Endpoint::Internal || self.rights_of(&stream) == Some(PeerRights::All) {
+            true => Ok(stream),
+            false => Err(io::Error::other(
+                "the process there has no coordinator's certificate",
+            )),
+        }
     }
 
     /// The dialling side's handshake with `host`, over a stream that is no socket.
@@ -309,7 +229,9 @@ impl TlsContext {
             .map_err(|_| io::Error::new(io::ErrorKind::TimedOut, "the TLS handshake timed out"))?
             .inspect_err(|error| {
                 self.note_if_expired(host, error);
-                self.log_failed_handshake(host, error);
+                if !self.falls_back_after(error) {
+                    self.log_failed_handshake(host, error);
+                }
             })
     }
 
@@ -332,7 +254,11 @@ impl TlsContext {
         if last.is_none_or(|at| at.elapsed() > HANDSHAKE_LOG_INTERVAL) {
             *last = Some(Instant::now());
             drop(last);
-            tracing::warn!(peer, %error, "a TLS handshake failed: compare 'security.ssl.{}.*' on both sides", self.endpoint.name());
+            let settings = match self.is_issued {
+                true => options::KEY_FILE.info.key.to_owned(),
+                false => format!("security.ssl.{}.*", self.endpoint.name()),
+            };
+            tracing::warn!(peer, %error, "a TLS handshake failed: compare '{settings}' on both sides");
         }
     }
 }

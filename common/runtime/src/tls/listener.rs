@@ -5,7 +5,7 @@
 //! the leader's process.
 
 use super::TlsContext;
-use crate::security::{self, Endpoint};
+use crate::security::{self, Endpoint, local_users};
 use crate::{Listener, NetStream};
 use holdfast_common::limits::{HANDSHAKE_DEADLINE, HANDSHAKES_MAX};
 use std::collections::VecDeque;
@@ -18,8 +18,10 @@ use tokio::runtime::Handle;
 use tokio::sync::Mutex;
 use tokio::task::{AbortHandle, JoinSet};
 
-/// The first byte of a TLS connection.
-const HANDSHAKE_RECORD: u8 = 22;
+/// How a TLS connection begins.
+const HANDSHAKE_RECORD: [u8; 2] = [22, 3];
+/// HTTP/2's empty SETTINGS, and a GOAWAY with `INADEQUATE_SECURITY`.
+const USE_TLS: &[u8] = b"\0\0\0\x04\0\0\0\0\0\0\0\x08\x07\0\0\0\0\0\0\0\0\0\0\0\0\x0c";
 /// What is read of a refused peer: closing with unread bytes resets the connection, and the peer would not learn the reason.
 const DRAINED_BYTES_MAX: u64 = 64 << 10;
 const USE_HTTPS: &[u8] =
@@ -28,6 +30,7 @@ const USE_HTTPS: &[u8] =
 /// A socket with its handshakes.
 pub struct TlsListener {
     pub(crate) socket: TcpListener,
+    is_on_loopback: bool,
     tls: Arc<TlsContext>,
     runtime: Handle,
     pending: Mutex<PendingHandshakes>,
@@ -53,6 +56,7 @@ impl Listener {
         match security::handshake_runtime().zip(security::tls(endpoint)) {
             Some((runtime, tls)) => Self::Tls(Box::new(TlsListener {
                 socket,
+                is_on_loopback: is_loopback,
                 tls,
                 runtime,
                 pending: Mutex::default(),
@@ -82,9 +86,9 @@ impl TlsListener {
             {
                 oldest.abort();
             }
-            let tls = self.tls.clone();
+            let (tls, is_on_loopback) = (self.tls.clone(), self.is_on_loopback);
             let in_time = async move {
-                tokio::time::timeout(HANDSHAKE_DEADLINE, handshake(&tls, tcp, peer))
+                tokio::time::timeout(HANDSHAKE_DEADLINE, handshake(&tls, tcp, peer, is_on_loopback))
                     .await
                     .ok()?
             };
@@ -94,12 +98,17 @@ impl TlsListener {
     }
 }
 
-async fn handshake(tls: &TlsContext, mut tcp: TcpStream, peer: SocketAddr) -> Option<NetStream> {
+async fn handshake(
+    tls: &TlsContext,
+    mut tcp: TcpStream,
+    peer: SocketAddr,
+    is_on_loopback: bool,
+) -> Option<NetStream> {
     tcp.set_nodelay(true).ok()?;
-    let mut first = [0];
+    let mut first = [0; HANDSHAKE_RECORD.len()];
     // A peer that leaves without a word has only looked whether this process lives.
-    tcp.peek(&mut first).await.ok().filter(|bytes| *bytes > 0)?;
-    if first == [HANDSHAKE_RECORD] {
+    let bytes = tcp.peek(&mut first).await.ok().filter(|bytes| *bytes > 0)?;
+    if first[..bytes] == HANDSHAKE_RECORD[..bytes] {
         match tls.acceptor()?.accept(tcp).into_fallible().await {
             Ok(stream) => return Some(NetStream::Tls(Box::new(stream.into()))),
             Err((error, refused)) => {
@@ -108,13 +117,32 @@ async fn handshake(tls: &TlsContext, mut tcp: TcpStream, peer: SocketAddr) -> Op
                 tcp = refused;
             }
         }
+    } else if tls.endpoint == Endpoint::Rest && tls.is_issued {
+        // REST decides for each request, so that health checks need no TLS.
+        return Some(NetStream::Tcp(tcp));
+    } else if tls.accepts_plain_text() {
+        return (!is_on_loopback || local_users::admits(&tcp)).then_some(NetStream::Tcp(tcp));
     } else {
         tls.log_failed_handshake(&peer.to_string(), &"the peer does not use TLS");
-        if tls.endpoint == Endpoint::Rest {
-            tcp.write_all(USE_HTTPS).await.ok()?;
+        match tls.endpoint {
+            Endpoint::Rest => tcp.write_all(USE_HTTPS).await.ok()?,
+            Endpoint::Internal => tcp.write_all(USE_TLS).await.ok()?,
+            Endpoint::ZooKeeper => {}
         }
     }
     tcp.shutdown().await.ok()?;
     let _ = tokio::io::copy(&mut tcp.take(DRAINED_BYTES_MAX), &mut tokio::io::sink()).await;
     None
+}
+
+/// Whether the RPC port at `host:port` refuses plain text. The caller sets the deadline.
+///
+/// # Errors
+/// If it does not respond.
+pub async fn requires_tls(addr: &str) -> io::Result<bool> {
+    let mut stream = crate::connect(addr).await?;
+    stream.write_all(b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n").await?;
+    let mut response = [0; USE_TLS.len()];
+    stream.read_exact(&mut response).await?;
+    Ok(response == USE_TLS)
 }

@@ -4,7 +4,9 @@
 //! reads PEM, JKS and PKCS#12 for both. The MySQL driver accepts no custom verifier, so it gets only the certificates.
 
 pub mod client;
+mod configs;
 mod context;
+mod issued;
 pub mod keystore;
 mod legacy_certificate;
 pub(crate) mod listener;
@@ -12,7 +14,11 @@ mod subject;
 mod verifier;
 
 pub use client::{ClientTls, ClientTlsError, ReloadingTls, StoreSource};
+pub(crate) use context::PeerRights;
 pub use context::{TlsContext, is_certificate_rejection};
+pub(crate) use issued::OwnCertificate;
+pub use issued::authority_pem;
+pub use listener::requires_tls;
 pub use verifier::ServerCheck;
 
 use rustls::crypto::CryptoProvider;

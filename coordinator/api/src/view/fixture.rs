@@ -284,6 +284,7 @@ pub(crate) fn running() -> (State, LiveView) {
                     clock_offset_ms: 0,
                     certificate_expires_ms: None,
                     log_lines_dropped: 0,
+                    security: Default::default(),
                 },
             },
         )]),

@@ -355,6 +355,7 @@ impl RaftService for RaftGrpcService {
             feature_level: core.config.feature_level,
             health: Some(core.own_health()),
             log: core.log_report(request.from),
+            is_upgrading: holdfast_runtime::security::exposure::is_upgrading(),
         }))
     }
 

@@ -156,6 +156,7 @@ impl LeaderCore {
             log_write_ms: self.log_write.peak_ms(now.mono_ms),
             probe,
             is_quorum_late: false,
+            is_upgrading: false,
             quorum_age_ms: 0,
             clock_ms: None,
         }

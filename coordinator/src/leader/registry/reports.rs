@@ -5,6 +5,7 @@ use crate::leader::input::{LocalStates, ReportedAttempt, TaskKey};
 use crate::warnings;
 use holdfast_common::{AttemptId, Incarnation, JobId};
 use holdfast_proto::control::{LocalState, MemoryReport, TaskReport, WorkerHealth};
+use holdfast_runtime::security::exposure::ProcessSecurity;
 
 impl WorkerRegistry {
     /// What a worker runs, from its heartbeat, and how much memory it takes. Returns the jobs whose reports have changed
@@ -54,6 +55,7 @@ impl WorkerRegistry {
             entry.machine.clock_offset_ms = health.clock_offset_ms;
             entry.machine.certificate_expires_ms = health.certificate_expires_ms;
             entry.machine.log_lines_dropped = health.log_lines_dropped;
+            entry.machine.security = ProcessSecurity::reported(health.exposure, health.key_id);
         }
     }
 

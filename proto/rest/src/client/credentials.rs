@@ -1,7 +1,8 @@
 //! The TLS settings and the bearer token with which a client calls a secured cluster.
 
 use holdfast_common::config::{Configuration, options};
-use holdfast_runtime::security::{Endpoint, SecurityError, read_tokens};
+use holdfast_runtime::security::keys::KeyRing;
+use holdfast_runtime::security::{Endpoint, SecurityError, configured_keys, read_tokens};
 use holdfast_runtime::tls::TlsContext;
 use std::sync::Arc;
 
@@ -23,9 +24,23 @@ impl RestCredentials {
     /// # Errors
     /// If a certificate, key or token file cannot be read.
     pub fn from_config(config: &Configuration) -> Result<Self, SecurityError> {
+        match configured_keys(config)? {
+            Some(keys) if !config.get(&options::SSL_REST_MUTUAL)? => Self::from_keys(&keys),
+            keys => Ok(Self {
+                tls: TlsContext::if_enabled(Endpoint::Rest, config)?,
+                token: configured_token(config)?.or(keys.map(|keys| keys.bearer())),
+            }),
+        }
+    }
+
+    /// The credentials of a key or a derived token. They trust only the cluster that has the key.
+    ///
+    /// # Errors
+    /// If TLS cannot be set up.
+    pub fn from_keys(keys: &KeyRing) -> Result<Self, SecurityError> {
         Ok(Self {
-            tls: TlsContext::if_enabled(Endpoint::Rest, config)?,
-            token: configured_token(config)?,
+            tls: Some(TlsContext::of_keys(Endpoint::Rest, keys)?),
+            token: Some(keys.bearer()),
         })
     }
 }

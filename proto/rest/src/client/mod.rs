@@ -58,10 +58,14 @@ pub struct UnreachableWarning<'a> {
     pub retry_for: Duration,
 }
 
+/// Receives the address that has responded, and the members' addresses, separated by commas.
+type MembersCallback = Box<dyn Fn(&str, &str) + Send + Sync>;
+
 /// A client for one cluster.
 pub struct RestClient {
     endpoints: Vec<String>,
     on_unreachable: Option<fn(UnreachableWarning<'_>)>,
+    on_members: Option<MembersCallback>,
     /// The warning is given once, until a coordinator responds again.
     has_warned: AtomicBool,
     preferred: AtomicUsize,
@@ -81,6 +85,7 @@ impl RestClient {
         Self {
             endpoints,
             on_unreachable: None,
+            on_members: None,
             has_warned: AtomicBool::new(false),
             preferred: AtomicUsize::new(0),
             http,
@@ -92,6 +97,13 @@ impl RestClient {
     #[must_use]
     pub fn on_unreachable(mut self, warn: fn(UnreachableWarning<'_>)) -> Self {
         self.on_unreachable = Some(warn);
+        self
+    }
+
+    /// Calls `remember` after each successful response, with its address and the members' addresses, separated by commas.
+    #[must_use]
+    pub fn on_members(mut self, remember: impl Fn(&str, &str) + Send + Sync + 'static) -> Self {
+        self.on_members = Some(Box::new(remember));
         self
     }
 
@@ -181,9 +193,7 @@ impl RestClient {
                         }
                         let what = match outcome {
                             AttemptOutcome::Response { .. } => &mut server_error,
-                            AttemptOutcome::NotSent(_) | AttemptOutcome::NoResponse(_) => {
-                                &mut transport_error
-                            }
+                            _ => &mut transport_error,
                         };
                         *what = Some(format!("{endpoint}: {outcome}"));
                     }
@@ -226,7 +236,7 @@ impl RestClient {
             .await
         {
             AttemptOutcome::Response { .. } => None,
-            AttemptOutcome::NotSent(reason) | AttemptOutcome::NoResponse(reason) => Some(reason),
+            failed => Some(failed.to_string()),
         }
     }
 
@@ -298,10 +308,19 @@ impl RestClient {
         let request = call.to_http(endpoint, self.token.as_deref()).map_err(|error| {
             AttemptOutcome::NotSent(format!("invalid request to {endpoint}{}: {error}", call.path))
         })?;
-        self.http.request(request).await.map_err(|error| {
+        let response = self.http.request(request).await;
+        if let (Some(remember), Ok(response)) = (&self.on_members, &response)
+            && let Some(members) = response.headers().get(crate::model::MEMBERS_HEADER)
+            && let Ok(members) = members.to_str()
+            && response.status().is_success()
+        {
+            remember(endpoint, members);
+        }
+        response.map_err(|error| {
             if is_certificate_rejection(&error) {
-                AttemptOutcome::NotSent(format!(
-                    "{}; check the truststore and keystore in the file that {} names, and that the coordinator's \
+                AttemptOutcome::Untrusted(format!(
+                    "{}; the token may be of another cluster or a retired key. With own certificates, \
+                     check the truststore and keystore in the file that {} names, and that the coordinator's \
                      certificate names this address (`holdfast certificates --host`)",
                     root_cause(&error),
                     CLIENT_CONFIG_VARIABLE

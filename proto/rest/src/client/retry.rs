@@ -18,6 +18,8 @@ pub enum Idempotency {
 pub enum AttemptOutcome {
     /// The coordinator was not reached.
     NotSent(String),
+    /// One side has rejected the other's certificate.
+    Untrusted(String),
     /// Sent, but there is no complete response.
     NoResponse(String),
     /// The coordinator responded.
@@ -36,7 +38,7 @@ impl AttemptOutcome {
     #[must_use]
     pub fn may_have_had_effect(&self) -> bool {
         match self {
-            Self::NotSent(_) => false,
+            Self::NotSent(_) | Self::Untrusted(_) => false,
             Self::NoResponse(_) => true,
             Self::Response { outcome_unknown, .. } => *outcome_unknown,
         }
@@ -46,7 +48,7 @@ impl AttemptOutcome {
 impl fmt::Display for AttemptOutcome {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
-            Self::NotSent(reason) | Self::NoResponse(reason) => f.write_str(reason),
+            Self::NotSent(reason) | Self::Untrusted(reason) | Self::NoResponse(reason) => f.write_str(reason),
             Self::Response { status, body, .. } => {
                 let errors = serde_json::from_slice(body).ok().and_then(|v| super::errors(&v));
                 match errors {
@@ -77,7 +79,7 @@ pub fn decide(idempotency: Idempotency, outcome: &AttemptOutcome) -> RetryDecisi
         Idempotency::NotIdempotent => RetryDecision::Unknown,
     };
     match outcome {
-        AttemptOutcome::NotSent(_) => RetryDecision::Retry,
+        AttemptOutcome::NotSent(_) | AttemptOutcome::Untrusted(_) => RetryDecision::Retry,
         AttemptOutcome::NoResponse(_) => uncertain,
         AttemptOutcome::Response {
             status,

@@ -202,6 +202,8 @@ impl FakeHealth {
             clock_offset_ms: 0,
             certificate_expires_ms: None,
             log_lines_dropped: 0,
+            exposure: 0,
+            key_id: 0,
             stalled_ms: self.stalled_ms,
             unreachable_peers: self
                 .dialling
