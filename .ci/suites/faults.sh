@@ -11,6 +11,15 @@ prepare() {
     step "faults: tools" prepare_faults && step "faults: servers" prepare_fault_servers
 }
 
+# interrupted_joins OPTION...
+interrupted_joins() {
+    if [ "$(id -u)" = 0 ]; then
+        step "faults: machines that join" faults joins "$@"
+    else
+        skip "faults: machines that join" "it needs root"
+    fi
+}
+
 slice() {
     step "faults: keys, jobs and rows" faults run --seed 100 --seconds 20
     step "faults: bank, files and attempts" faults run --seed 200 --seconds 15 --workloads bank,files,attempts
@@ -20,6 +29,7 @@ slice() {
     # Side by side, since both mostly wait. Each of the two seeds draws one of the faults.
     step "faults: broken resources" faults resources --seed 5 --runs 2 --clusters 2 --steps 1 --kill-percent 0 \
         --faults leader-snapshot-storage-fail,worker-output-hang
+    interrupted_joins --seed "$(in_turn 1 2 3 4)"
     case $(in_turn first second) in
     first)
         step "faults: control" faults run --seed 1 --seconds 5 --faults none --workloads register,jobs,eos,catalogue,control
@@ -56,6 +66,7 @@ soak() {
     step "faults: Raft logs" faults run --seed "$seed" --runs 10 --workloads register,eos --faults "$of_raft_logs,partition-leader"
     step "faults: corrupt checkpoints" faults run --seed 302 --seconds 25 --faults flip-checkpoint --workloads eos,catalogue
     step "faults: ZooKeeper's clients" faults run --seed "$seed" --workloads zookeeper --faults "$of_zookeeper"
+    interrupted_joins --seed "$seed" --runs 20
     step "faults: slow members" faults slow --seed "$seed" --runs 4
     step "faults: 500 broken resources" faults resources --seed "$seed" --runs 40 --until-faults 500 --clusters 4 --profile relaxed
     step "faults: Kafka" faults kafka --seed "$seed" --seconds 150 --burst 9

@@ -42,7 +42,12 @@ check_stored() {
 }
 
 check_upgrades() {
-    step "released: upgrades" run_tests e2e --ignored upgrade:: --skip upgrade::servers::
+    step "released: upgrades" run_tests e2e --ignored upgrade:: --skip upgrade::servers:: --skip upgrade::keys::
+    if [ "$(id -u)" = 0 ]; then
+        step "released: an open cluster gets its key" ignored_e2e upgrade::keys::
+    else
+        skip "released: an open cluster gets its key" "it needs root"
+    fi
     # Only here, because the first release refuses to start with these variables.
     HOLDFAST_KAFKA_LIBS="$tools/kafka/libs" HOLDFAST_PYTHON="$tools/kafka/python/bin/python" \
         step "released: upgrades with servers" run_tests e2e --ignored upgrade::servers::

@@ -20,22 +20,23 @@ ordinary_tests() {
     cat "$results/others.log"
 }
 
-other_users() {
+tests_as_root() {
     if [ "$(id -u)" = 0 ]; then
         step "tests: other users of the machine" ignored_e2e closed::
+        step "tests: machines that join, and their ports" ignored_e2e machines::
     else
-        skip "tests: other users of the machine" "it needs root"
+        skip "tests: other users, and machines that join" "they need root"
     fi
 }
 
 slice() {
     ordinary_tests
-    other_users
+    tests_as_root
     step "tests: a faulty worker or coordinator" e2e_in_turns 5 "${of_faulty_members[@]}"
 }
 
 soak() {
     CRASH_MATRIX_WHOLE=1 ordinary_tests
-    other_users
+    tests_as_root
     step "tests: faulty workers and coordinators" ignored_e2e "${of_faulty_members[@]}"
 }

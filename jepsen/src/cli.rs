@@ -8,7 +8,8 @@ use crate::plan::generate::{self, PlanOptions};
 use crate::plan::{self, Plan, StateBackend, shrink};
 use crate::runner::{Outcome, Runner};
 use crate::{
-    administer, judge, mutants, objd, platform, report, resources, sinks, slow, stateful, sweep, workload,
+    administer, joins, judge, mutants, objd, platform, report, resources, sinks, slow, stateful, sweep,
+    workload,
 };
 use anyhow::{Context, Result, bail, ensure};
 use clap::{Args, Parser, Subcommand};
@@ -76,6 +77,13 @@ enum Command {
     Administer {
         #[command(flatten)]
         campaign: administer::Campaign,
+        #[command(flatten)]
+        location: RunLocation,
+    },
+    /// Kills commands, supervisors and coordinators during `init` and `join`, and checks the voters and the writes.
+    Joins {
+        #[command(flatten)]
+        campaign: joins::Campaign,
         #[command(flatten)]
         location: RunLocation,
     },
@@ -278,6 +286,11 @@ fn dispatch(command: Command) -> Result<Verdict> {
         Command::Administer { campaign, location } => {
             let runner = Runner::new(&location.dir)?;
             finish(&runner, &campaign.run(&runner)?)
+        }
+        Command::Joins { campaign, location } => {
+            let total = campaign.run(&Runner::new(&location.dir)?)?;
+            println!("{}", total.line());
+            Ok(total.verdict())
         }
         Command::Replay(args) => replay(&args),
         Command::Judge { runs } => judge::judge(&runs),

@@ -10,6 +10,7 @@ pub mod env;
 pub mod fault;
 pub mod history;
 mod http;
+mod joins;
 pub mod judge;
 pub mod kafka;
 pub mod model;

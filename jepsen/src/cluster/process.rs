@@ -7,6 +7,7 @@ use crate::env::{Env, NodeAddresses, Role, netns};
 use crate::history::Event;
 use crate::plan::{Fault, Step, Swarm};
 use crate::platform::Servers;
+use crate::runner::binary::is_closed_by_default;
 use crate::runner::inject;
 use anyhow::{Context, Result, bail, ensure};
 use nix::sys::signal::{Signal, kill};
@@ -228,6 +229,11 @@ impl Node {
             .stderr(log)
             // A Ctrl-C is for the harness, which then ends them in order.
             .process_group(0);
+        // The clients speak plain text, and a namespace's address is beyond loopback.
+        if self.place.namespace.is_some() && self.place.role != Role::Objects && is_closed_by_default(binary)?
+        {
+            command.args(["-D", "security.insecure=true"]);
+        }
         let mut spawn = move || command.spawn();
         let spawned = match &self.place.namespace {
             Some(namespace) => netns::inside(namespace, spawn)?,

@@ -1,7 +1,10 @@
 //! Finds the binary under test and the shim. The harness builds neither.
 
 use anyhow::{Context, Result};
+use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
+use std::process::Command;
+use std::sync::{Mutex, PoisonError};
 
 /// Environment variable that names the binary.
 pub const BINARY: &str = "HOLDFAST_BIN";
@@ -29,6 +32,23 @@ fn locate(variable: &str, name: &str) -> Result<PathBuf> {
     };
     path.canonicalize()
         .with_context(|| format!("{} is missing; build it, or set {variable}", path.display()))
+}
+
+/// Whether a build knows `security.insecure`. Release 0.5.0 refuses that key.
+///
+/// # Errors
+/// If the build cannot be run.
+pub fn is_closed_by_default(binary: &Path) -> Result<bool> {
+    static KNOWN: Mutex<BTreeMap<PathBuf, bool>> = Mutex::new(BTreeMap::new());
+    let mut known = KNOWN.lock().unwrap_or_else(PoisonError::into_inner);
+    if let Some(is_closed) = known.get(binary) {
+        return Ok(*is_closed);
+    }
+    let reference = Command::new(binary).args(["config", "docs"]).env_clear().output();
+    let reference = reference.with_context(|| binary.display().to_string())?;
+    let is_closed = String::from_utf8_lossy(&reference.stdout).contains("security.insecure");
+    known.insert(binary.to_owned(), is_closed);
+    Ok(is_closed)
 }
 
 /// For reports: path, size, time of change.

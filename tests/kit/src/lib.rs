@@ -19,6 +19,7 @@ pub mod hdfs;
 pub mod job;
 pub mod kafka;
 pub mod kdc;
+pub mod lan;
 pub mod opensearch;
 pub mod operations;
 pub mod oracle;

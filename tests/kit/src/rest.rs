@@ -4,8 +4,9 @@
 
 use anyhow::{Context, Result, bail};
 use bytes::Bytes;
-use reqwest::{Client, Method, StatusCode};
+use reqwest::{Certificate, Client, Method, StatusCode};
 use serde_json::Value;
+use std::path::Path;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::{Duration, Instant};
@@ -105,12 +106,50 @@ impl Call {
     }
 }
 
+/// What a client of a cluster with a key needs.
+#[derive(Debug, Clone)]
+pub struct Access {
+    /// The contents of `ca.pem`.
+    pub authority: Vec<u8>,
+    /// The bearer token, if any.
+    pub token: Option<String>,
+}
+
+impl Access {
+    /// The admin's access, from a directory of key files.
+    ///
+    /// # Errors
+    /// If a file cannot be read.
+    pub fn of_admin(keys: &Path) -> Result<Self> {
+        let read =
+            |name| std::fs::read_to_string(keys.join(name)).with_context(|| format!("{name} in {keys:?}"));
+        Ok(Self {
+            authority: read("ca.pem")?.into_bytes(),
+            token: Some(read("admin.token")?.trim().to_owned()),
+        })
+    }
+
+    /// A client that trusts only the authority. It does not send the token.
+    ///
+    /// # Errors
+    /// If the authority is not in PEM format.
+    pub fn client(&self) -> reqwest::Result<Client> {
+        plain_client()
+            .tls_certs_only(Certificate::from_pem_bundle(&self.authority)?)
+            .build()
+    }
+}
+
 /// Sends a call to one address and waits for the whole response.
 ///
 /// # Errors
 /// If there is no response within the deadline.
 pub async fn send(address: &str, call: &Call, deadline: Duration) -> Result<Reply> {
-    exchange(address, call, deadline)
+    send_with(None, address, call, deadline).await
+}
+
+async fn send_with(access: Option<&Access>, address: &str, call: &Call, deadline: Duration) -> Result<Reply> {
+    exchange(access, address, call, deadline)
         .await
         .with_context(|| format!("{} {} at {address}", call.method, call.path))
 }
@@ -126,9 +165,21 @@ pub fn plain_client() -> reqwest::ClientBuilder {
         .retry(reqwest::retry::never())
 }
 
-async fn exchange(address: &str, call: &Call, deadline: Duration) -> reqwest::Result<Reply> {
-    let client = plain_client().timeout(deadline).build()?;
-    let mut request = client.request(call.method.clone(), format!("http://{address}{}", call.path));
+async fn exchange(
+    access: Option<&Access>,
+    address: &str,
+    call: &Call,
+    deadline: Duration,
+) -> reqwest::Result<Reply> {
+    let (scheme, client) = match access {
+        Some(access) => ("https", access.client()?),
+        None => ("http", plain_client().build()?),
+    };
+    let url = format!("{scheme}://{address}{}", call.path);
+    let mut request = client.request(call.method.clone(), url).timeout(deadline);
+    if let Some(token) = access.and_then(|access| access.token.as_ref()) {
+        request = request.bearer_auth(token);
+    }
     for (name, value) in &call.headers {
         request = request.header(name, value);
     }
@@ -151,6 +202,7 @@ pub struct Rest {
     runtime: Arc<Runtime>,
     addresses: Arc<Mutex<Vec<String>>>,
     answered: Arc<AtomicUsize>,
+    access: Arc<Mutex<Option<Access>>>,
 }
 
 impl Rest {
@@ -168,6 +220,7 @@ impl Rest {
             runtime: Arc::new(runtime),
             addresses: Arc::default(),
             answered: Arc::default(),
+            access: Arc::default(),
         })
     }
 
@@ -180,6 +233,11 @@ impl Rest {
     /// Replaces the coordinators' addresses.
     pub fn set_addresses(&self, addresses: Vec<String>) {
         *self.addresses.lock().unwrap_or_else(PoisonError::into_inner) = addresses;
+    }
+
+    /// From now on, it uses TLS and this token.
+    pub fn set_access(&self, access: Access) {
+        *self.access.lock().unwrap_or_else(PoisonError::into_inner) = Some(access);
     }
 
     /// The coordinators' addresses.
@@ -196,7 +254,9 @@ impl Rest {
     /// # Errors
     /// If it gives none in time.
     pub fn call_at(&self, address: &str, call: &Call, deadline: Duration) -> Result<Reply> {
-        self.runtime.block_on(send(address, call, deadline))
+        let access = self.access.lock().unwrap_or_else(PoisonError::into_inner).clone();
+        self.runtime
+            .block_on(send_with(access.as_ref(), address, call, deadline))
     }
 
     /// The first answer below 500 of any coordinator; asks again until the deadline.

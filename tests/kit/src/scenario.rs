@@ -2,7 +2,8 @@
 
 use crate::cluster::Cluster;
 use crate::job::{Job, JobId};
-use crate::output::{Watcher, check_numbers_job};
+use crate::oracle;
+use crate::output::{Watcher, check_numbers_job, visible_lines};
 use crate::process::Process;
 use crate::script::Numbers;
 use crate::wait::{self, LATER, SOON};
@@ -30,6 +31,18 @@ impl Running {
     pub fn start(cluster: &Cluster, seconds: u64) -> Result<Self> {
         let spec = Numbers::lasting(seconds, &cluster.home().join("out"));
         Self::start_spec(cluster, spec)
+    }
+
+    /// As [`Self::start`], with a slow job that outlasts every test. End it with [`Self::cancel`].
+    ///
+    /// # Errors
+    /// If it does not run.
+    pub fn start_endless(cluster: &Cluster) -> Result<Self> {
+        let endless = Numbers {
+            rate: 2_000,
+            ..Numbers::lasting(600, &cluster.home().join("out"))
+        };
+        Self::start_spec(cluster, endless)
     }
 
     /// As [`Self::start`].
@@ -66,6 +79,30 @@ impl Running {
         check_numbers_job(&self.spec)?;
         println!("    exact: {} rows, {} restarts", self.spec.rows, job.restarts);
         Ok(job)
+    }
+
+    /// Cancels the job after its next window. Every row up to its last window must be there once.
+    ///
+    /// # Errors
+    /// Names what is wrong.
+    pub fn cancel(self, cluster: &Cluster) -> Result<()> {
+        // Each subtask counts up by itself: all below a whole window that has been emitted is there.
+        self.windows.wait_growth(SOON)?;
+        cluster.wait_checkpoints(&self.id, 2)?;
+        cluster.cancel(&self.id)?;
+        cluster.wait_state(&self.id, "CANCELED", SOON)?;
+        self.raw.finish().and(self.windows.finish())?;
+        let lines = visible_lines(&self.spec.windows)?;
+        let found = lines
+            .iter()
+            .map(|line| oracle::parse_window(line))
+            .collect::<Result<Vec<_>>>()?;
+        // Ten rows for each thousand numbers.
+        let end = found.len() as u64 * 100;
+        oracle::check_rows(found, oracle::number_windows(end)).context("windows")?;
+        let mut numbers = visible_lines(&self.spec.raw)?;
+        numbers.retain(|line| line.parse().is_ok_and(|n: u64| n < end));
+        oracle::check_numbers(&numbers, end).context("generated numbers")
     }
 
     /// Refuses a job that was restarted, or one of whose subtasks was.

@@ -3,10 +3,11 @@
 use anyhow::{Context, Result, ensure};
 use serde_json::Value;
 use std::net::TcpStream;
-use std::time::Duration;
 use test_kit::binary;
 use test_kit::cluster::{Options, with_cluster};
+use test_kit::ports::free_port;
 use test_kit::scenario::Running;
+use test_kit::wait::SOON;
 
 const ALL: &str = "0.0.0.0";
 
@@ -29,6 +30,7 @@ fn told(view: &Value) -> Vec<String> {
 #[test]
 fn processes_bind_all_addresses_and_advertise_one() {
     let options = Options::relaxed()
+        .set("security.insecure", "true")
         .set("jobmanager.bind-host", ALL)
         .set("rest.bind-address", ALL)
         .set("taskmanager.bind-host", ALL);
@@ -44,39 +46,34 @@ fn processes_bind_all_addresses_and_advertise_one() {
             TcpStream::connect(("127.0.0.2", port.parse()?))
                 .with_context(|| format!("{address} is bound at that address only"))?;
         }
-        for process in cluster.file()?.processes {
-            let log = std::fs::read_to_string(process.log.context("no log")?)?;
-            let ports = 1 + usize::from(process.rest.is_some());
-            ensure!(
-                log.matches("open to the network").count() == ports,
-                "one warning a port: {log}"
-            );
-        }
+        let problems = cluster.rest().get("/v1/problems", SOON)?.to_string();
+        ensure!(problems.contains("cluster-insecure"), "{problems}");
         running.finish(cluster)?;
         Ok(())
     });
 }
 
 #[test]
-fn an_address_that_nobody_can_connect_to_is_not_told() -> Result<()> {
-    let dir = tempfile::tempdir()?;
-    for (role, address, bind) in [
-        ("coordinator", "rest.address", "rest.bind-address"),
-        ("worker", "taskmanager.host", "taskmanager.bind-host"),
+fn a_process_refuses_to_open_an_unprotected_port() -> Result<()> {
+    for (role, key) in [
+        ("coordinator", "jobmanager.bind-host"),
+        ("coordinator", "rest.bind-address"),
+        ("coordinator", "rest.address"),
+        ("worker", "taskmanager.bind-host"),
+        ("worker", "taskmanager.host"),
     ] {
-        let wrong = format!("{address}={ALL}");
-        let args = [
-            role,
-            "-D",
-            "high-availability.raft.id=1",
-            "-D",
-            "high-availability.raft.peers=1@127.0.0.1:1",
-            "-D",
-            &wrong,
+        let dir = tempfile::tempdir()?;
+        let settings = [
+            format!("-Dhigh-availability.raft.peers=1@127.0.0.1:{}", free_port()?),
+            "-Dhigh-availability.raft.id=1".to_owned(),
+            format!("-Drest.port={}", free_port()?),
+            format!("-Dexecution.checkpointing.dir={}/snapshots", dir.path().display()),
+            format!("-D{key}={ALL}"),
         ];
-        let said = binary::run(dir.path(), &args, Duration::from_secs(30))?.expect_code(2)?;
-        said.expect_text(address)?;
-        said.expect_text(bind)?;
+        let args = Vec::from_iter([role].into_iter().chain(settings.iter().map(String::as_str)));
+        let said = binary::run(dir.path(), &args, SOON)?.expect_code(2)?;
+        said.expect_text("security.key-file")?;
+        said.expect_text("security.insecure")?;
     }
     Ok(())
 }

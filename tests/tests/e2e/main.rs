@@ -60,6 +60,7 @@ mod kill_everything;
 mod leader_kill;
 mod leader_sigterm;
 mod lifecycle_commands;
+mod machines;
 mod members;
 mod memory;
 mod monitoring;

@@ -2,6 +2,7 @@
 //! first release is stopped and opened by this build. Every row of a generator, of windows, of a watched directory and of jobs
 //! that start in between is there once.
 
+mod keys;
 mod mixed;
 mod servers;
 
@@ -18,7 +19,7 @@ use test_kit::output::{Watcher, visible_lines};
 use test_kit::process::Process;
 use test_kit::rest::Call;
 use test_kit::scenario::Running;
-use test_kit::script::{Numbers, csv_table};
+use test_kit::script::csv_table;
 use test_kit::wait::{self, LATER, SOON};
 use test_kit::{binary, oracle};
 
@@ -79,17 +80,13 @@ impl Load {
     fn start(cluster: &Cluster) -> Result<Self> {
         let input = cluster.home().join("in");
         std::fs::create_dir(&input)?;
-        let endless = Numbers {
-            rate: 2_000,
-            ..Numbers::lasting(600, &cluster.home().join("out"))
-        };
         let watching = copy_sql(
             &input,
             ", 'source.monitor-interval' = '100 ms'",
             &cluster.out("watched"),
         );
         Ok(Self {
-            generated: Running::start_spec(cluster, endless)?,
+            generated: Running::start_endless(cluster)?,
             watched: cluster.submit_running(&watching)?,
             copies: Watcher::start(&cluster.out("watched"), str::to_owned),
             input,
@@ -132,33 +129,12 @@ impl Load {
     }
 
     fn finish(self, cluster: &Cluster) -> Result<()> {
-        let Running {
-            id,
-            spec,
-            raw,
-            windows,
-            ..
-        } = self.generated;
-        // Each subtask counts up by itself: all below a whole window that has been emitted is there.
-        windows.wait_growth(SOON)?;
-        for job in [&id, &self.watched] {
-            cluster.wait_checkpoints(job, 2)?;
-            cluster.cancel(job)?;
-            cluster.wait_state(job, "CANCELED", SOON)?;
-        }
-        raw.finish().and(windows.finish()).and(self.copies.finish())?;
-        oracle::check_numbers(&visible_lines(&cluster.out("watched"))?, self.rows)?;
-        let lines = visible_lines(&spec.windows)?;
-        let found = lines
-            .iter()
-            .map(|line| oracle::parse_window(line))
-            .collect::<Result<Vec<_>>>()?;
-        // Ten rows for each thousand numbers.
-        let end = found.len() as u64 * 100;
-        oracle::check_rows(found, oracle::number_windows(end)).context("windows")?;
-        let mut numbers = visible_lines(&spec.raw)?;
-        numbers.retain(|line| line.parse().is_ok_and(|n: u64| n < end));
-        oracle::check_numbers(&numbers, end).context("generated numbers")
+        self.generated.cancel(cluster)?;
+        cluster.wait_checkpoints(&self.watched, 2)?;
+        cluster.cancel(&self.watched)?;
+        cluster.wait_state(&self.watched, "CANCELED", SOON)?;
+        self.copies.finish()?;
+        oracle::check_numbers(&visible_lines(&cluster.out("watched"))?, self.rows)
     }
 }
 

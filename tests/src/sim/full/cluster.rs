@@ -156,6 +156,8 @@ impl Cluster {
         let mut config = Configuration::new();
         config.set("high-availability.raft.profile", shape.profile())?;
         config.set("high-availability.raft.peers", &self.peers())?;
+        // The simulated network has no TLS.
+        config.set("security.insecure", "true")?;
         config.set("execution.checkpointing.dir", super::state_faults::STORAGE)?;
         // Even this small state takes the code path of large state.
         config.set("execution.checkpointing.data-inline-threshold", "0")?;

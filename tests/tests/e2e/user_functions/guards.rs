@@ -118,6 +118,7 @@ fn installed_functions_allow_no_uploads() {
 fn uploads_beyond_loopback_need_the_admin_token() -> Result<()> {
     let open = Options::sized(1, 1)
         .set("user-code.mode", "uploads")
+        .set("security.insecure", "true")
         .set("rest.bind-address", "0.0.0.0");
     let admin_key = "security.rest.admin-token-file";
     with_cluster("udf-no-token", open.clone(), |cluster| {
