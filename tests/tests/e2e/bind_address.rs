@@ -3,8 +3,10 @@
 use anyhow::{Context, Result, ensure};
 use serde_json::Value;
 use std::net::TcpStream;
+use std::process::Command;
 use test_kit::binary;
 use test_kit::cluster::{Options, with_cluster};
+use test_kit::daemon::Daemon;
 use test_kit::ports::free_port;
 use test_kit::scenario::Running;
 use test_kit::wait::SOON;
@@ -55,25 +57,31 @@ fn processes_bind_all_addresses_and_advertise_one() {
 
 #[test]
 fn a_process_refuses_to_open_an_unprotected_port() -> Result<()> {
-    for (role, key) in [
-        ("coordinator", "jobmanager.bind-host"),
-        ("coordinator", "rest.bind-address"),
-        ("coordinator", "rest.address"),
-        ("worker", "taskmanager.bind-host"),
-        ("worker", "taskmanager.host"),
-    ] {
-        let dir = tempfile::tempdir()?;
-        let settings = [
-            format!("-Dhigh-availability.raft.peers=1@127.0.0.1:{}", free_port()?),
-            "-Dhigh-availability.raft.id=1".to_owned(),
-            format!("-Drest.port={}", free_port()?),
-            format!("-Dexecution.checkpointing.dir={}/snapshots", dir.path().display()),
-            format!("-D{key}={ALL}"),
-        ];
-        let args = Vec::from_iter([role].into_iter().chain(settings.iter().map(String::as_str)));
-        let said = binary::run(dir.path(), &args, SOON)?.expect_code(2)?;
+    let dir = tempfile::tempdir()?;
+    let (rpc_port, rest_port) = (free_port()?, free_port()?);
+    let command = |role: &str| {
+        let mut command = Command::new(binary::holdfast()?);
+        command.current_dir(&dir).args([
+            role,
+            &format!("-Dhigh-availability.raft.peers=1@127.0.0.1:{rpc_port}"),
+            "-Dhigh-availability.raft.id=1",
+            &format!("-Drest.port={rest_port}"),
+            &format!("-Dexecution.checkpointing.dir={}/snapshots", dir.path().display()),
+        ]);
+        anyhow::Ok(command)
+    };
+    let expect_refusal = |role: &str, key: &str| {
+        let mut open = command(role)?;
+        open.arg(format!("-D{key}={ALL}"));
+        let said = binary::run_command(open, format!("{role} with {key}"), SOON)?.expect_code(2)?;
         said.expect_text("security.key-file")?;
-        said.expect_text("security.insecure")?;
+        said.expect_text("security.insecure")
+    };
+    for key in ["jobmanager.bind-host", "rest.bind-address", "rest.address"] {
+        expect_refusal("coordinator", key)?;
     }
-    Ok(())
+    // A worker first asks whether its cluster is from release 0.5.0.
+    let _coordinator = Daemon::start(command("coordinator")?, dir.path().join("coordinator.log"))?;
+    expect_refusal("worker", "taskmanager.bind-host")?;
+    expect_refusal("worker", "taskmanager.host")
 }
