@@ -37,8 +37,18 @@ slice() {
     cat "$results/chart.log"
 }
 
+# From release 0.5.0, with its own chart.
+upgrade() {
+    local commit=2c6ca23 released="$tools/released"
+    tests/released/binary $commit "$released" && $cluster load-image -t holdfast:0.5.0 "$released/holdfast-$commit/holdfast" &&
+        git archive $commit deploy/helm/holdfast | tar -x -C "$results" &&
+        RELEASED_CHART="$results/deploy/helm/holdfast" with_deployment_tools deploy/helm/test --upgrade
+}
+
 soak() {
     trap 'trap "" TERM; $cluster reset' EXIT
     KUBE_NODES=1 step "kubernetes: one node" start_cluster && step "kubernetes: chart" with_deployment_tools deploy/helm/test
-    step "kubernetes: three nodes" start_cluster && step "kubernetes: manifests" deploy/kubernetes/test
+    step "kubernetes: three nodes" start_cluster || return
+    step "kubernetes: manifests" deploy/kubernetes/test
+    step "kubernetes: upgrade" upgrade
 }

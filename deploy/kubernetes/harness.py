@@ -53,16 +53,23 @@ def until(what, look):
     raise Failed(f"waited {DEADLINE_S} s for {what}{last_error}")
 
 
-def create_namespace(work):
-    """With the Secret holdfast-security."""
+def create_namespace() -> None:
+    kubectl("create", "namespace", NAMESPACE, "--save-config")
+
+
+def create_secret(name: str, folder: Path, *command: str) -> None:
+    """From the files that this command of Holdfast writes into a folder."""
     built = DEPLOY.parent / "target/release/holdfast"
     binary = os.environ.get("HOLDFAST") or shutil.which(built) or shutil.which("holdfast")
     if not binary:
-        raise Failed("no holdfast is there to make certificates: name one in HOLDFAST")
-    subprocess.run([binary, "certificates", work / "tls"], check=True, stdout=subprocess.DEVNULL)
-    files = "internal.pem", "internal-ca.pem", "rest.pem", "rest-ca.pem", "look.token", "change.token"
-    kubectl("create", "namespace", NAMESPACE, "--save-config")
-    kubectl("create", "secret", "generic", "holdfast-security", *(f"--from-file={work}/tls/{name}" for name in files))
+        raise Failed("no holdfast is there to make keys and certificates: name one in HOLDFAST")
+    subprocess.run([binary, *command, folder], check=True, stdout=subprocess.DEVNULL)
+    kubectl("create", "secret", "generic", name, f"--from-file={folder}")
+
+
+def secret_files(name: str) -> dict[str, str]:
+    """In base64."""
+    return dict(json.loads(kubectl("get", "secret", name, "-o", "json"))["data"])
 
 
 def schedule_again(pods):
@@ -101,8 +108,8 @@ def set_image(kustomization: Path, variable: str) -> None:
         edit(kustomization, "newName: [^}]*", f'newName: "{name}", newTag: "{tag}"')
 
 
-def main(run, usage):
-    if (sys.argv[1:] and not IS_QUICK) or ":" not in os.environ.get("IMAGE", ""):
+def main(run, usage, flags=("--quick",)):
+    if sys.argv[1:] not in [[], *([flag] for flag in flags)] or ":" not in os.environ.get("IMAGE", ""):
         sys.exit(usage)
     signal.signal(signal.SIGTERM, lambda *_: sys.exit("terminated"))
     with tempfile.TemporaryDirectory() as work, contextlib.ExitStack() as cleanup:

@@ -3,6 +3,8 @@ apiVersion: kustomize.config.k8s.io/v1beta1
 kind: Kustomization
 namespace: holdfast
 resources: [namespace.yaml, network.yaml, coordinators.yaml, workers.yaml]
+# Creates the cluster key in the Secret holdfast-key, which gives the cluster TLS and tokens.
+components: [key]
 
 images:
   - {name: holdfast, newName: holdfast, newTag: 0.6.0}
@@ -33,17 +35,17 @@ configMapGenerator:
         taskmanager.data.port: 6121
         taskmanager.health.port: 8082
 
-        # The files come from the Secret holdfast-security.
-        security.ssl.internal.enabled: true
-        security.ssl.internal.keystore: /etc/holdfast-security/internal.pem
-        security.ssl.internal.truststore: /etc/holdfast-security/internal-ca.pem
-        security.ssl.rest.enabled: true
-        security.ssl.rest.keystore: /etc/holdfast-security/rest.pem
-        security.ssl.rest.truststore: /etc/holdfast-security/rest-ca.pem
-        # That authority signs for this cluster alone.
-        security.ssl.rest.verify-hostname: false
-        security.rest.read-only-token-file: /etc/holdfast-security/look.token
-        security.rest.admin-token-file: /etc/holdfast-security/change.token
+        # A cluster with its own certificates in the Secret holdfast-security, as release 0.5.0 has installed it, needs the
+        # settings below instead of a cluster key. Uncomment them, and remove the line `components` above.
+        #security.ssl.internal.enabled: true
+        #security.ssl.internal.keystore: /etc/holdfast-security/internal.pem
+        #security.ssl.internal.truststore: /etc/holdfast-security/internal-ca.pem
+        #security.ssl.rest.enabled: true
+        #security.ssl.rest.keystore: /etc/holdfast-security/rest.pem
+        #security.ssl.rest.truststore: /etc/holdfast-security/rest-ca.pem
+        #security.ssl.rest.verify-hostname: false
+        #security.rest.read-only-token-file: /etc/holdfast-security/look.token
+        #security.rest.admin-token-file: /etc/holdfast-security/change.token
 
 patches:
   - target: {kind: StatefulSet, name: holdfast-coordinator}

@@ -1,4 +1,4 @@
-# As prometheus.yml, for a cluster with TLS and tokens. The files are those of `holdfast certificates`.
+# As prometheus.yml, for a cluster with its own certificates and tokens. The files are those of `holdfast certificates`.
 global:
   scrape_interval: 15s
   evaluation_interval: 15s

@@ -18,13 +18,18 @@ storage:
   # A ReadWriteMany claim that all pods mount at /data. It holds the checkpoints unless checkpointDir is set.
   existingClaim: ""
 
+# By default a Job creates the cluster key in the Secret NAME-key, which gives the cluster TLS and tokens.
 security:
+  # Your own Secret with the files of `holdfast key create`. The chart then has no such Job, and no Role.
+  existingKeySecret: ""
+  # Instead of a cluster key: the Secret with the files of `holdfast certificates`.
+  # By default NAME-security, if Helm finds that Secret and no NAME-key.
+  existingSecret: ""
+  # Turning either of these off sets security.insecure. The other one then needs existingSecret.
   # Mutual TLS between the processes, and TLS for REST.
   tls: true
   # REST requires a token.
   tokens: true
-  # The Secret with the files of `holdfast certificates`; by default NAME-security.
-  existingSecret: ""
 
 # Any keys of docs/reference/configuration.md, flat or nested. They override those that the chart sets.
 config: {}
@@ -48,6 +53,7 @@ apply:
   keepPlanLevel: false
   # How long to wait for the coordinators.
   connectTimeoutSeconds: 240
+  # The Job that creates the cluster key has these too.
   resources:
     requests: {cpu: 50m, memory: 128Mi}
     limits: {memory: 1Gi}
@@ -85,7 +91,7 @@ workers:
   # null leaves the number to `kubectl scale` or an autoscaler.
   replicas: 3
   slots: 2
-  # Keeps the workers at this tag while the coordinators are upgraded.
+  # Keeps the workers at this tag while the coordinators are upgraded. A tag with "0.5." gets no setting that 0.5.0 refuses.
   imageTag: ""
   terminationGracePeriodSeconds: 30
   resources:
@@ -111,7 +117,7 @@ zookeeper:
   # Serve ZooKeeper's clients at NAME-zookeeper:2181, without TLS.
   enabled: false
 
-# These apply to all pods.
+# These apply to all pods. The Job that creates the cluster key has only podSecurityContext, and its own service account.
 serviceAccountName: ""
 podSecurityContext:
   runAsNonRoot: true

@@ -15,8 +15,9 @@
 {{- end }}
 {{- end }}
 
-{{/* What a command needs to reach REST. An https address turns its TLS on. */}}
+{{/* What a command needs to reach REST without a cluster key. An https address turns its TLS on. */}}
 {{- define "holdfast.clientConfig" }}
+{{- if not (include "holdfast.hasKey" .) }}
 {{- if .Values.security.tls }}
 security.ssl.rest.truststore: /etc/holdfast-security/rest-ca.pem
 # That authority signs for this cluster alone.
@@ -24,6 +25,7 @@ security.ssl.rest.verify-hostname: false
 {{- end }}
 {{- if .Values.security.tokens }}
 security.rest.admin-token-file: /etc/holdfast-security/change.token
+{{- end }}
 {{- end }}
 {{- end }}
 
@@ -49,6 +51,7 @@ s3.endpoint: {{ quote . }}
 {{- with .Values.storage.s3.region }}
 s3.endpoint.region: {{ quote . }}
 {{- end }}
+{{- if not (include "holdfast.hasKey" .) }}
 {{- if .Values.security.tls }}
 security.ssl.internal.enabled: true
 security.ssl.internal.keystore: /etc/holdfast-security/internal.pem
@@ -58,6 +61,7 @@ security.ssl.rest.keystore: /etc/holdfast-security/rest.pem
 {{- end }}
 {{- if .Values.security.tokens }}
 security.rest.read-only-token-file: /etc/holdfast-security/look.token
+{{- end }}
 {{- end }}
 {{- include "holdfast.clientConfig" . }}
 {{- end }}

@@ -8,15 +8,16 @@
 {{- $name }}
 {{- end }}
 
-{{- define "holdfast.securitySecret" -}}
-{{ .Values.security.existingSecret | default (printf "%s-security" (include "holdfast.name" .)) }}
-{{- end }}
-
 {{- define "holdfast.scheme" -}}
 {{ ternary "https" "http" .Values.security.tls }}
 {{- end }}
 
-{{/* The helpers below take a pod: a dict of `root`, `component`, and the component's `values`. */}}
+{{/* The helpers below take a pod: a dict of `root`, `component`, and the component's `values`.
+Only a pod with its own `serviceAccountName` gets a token for Kubernetes' API. */}}
+
+{{- define "holdfast.imageTag" -}}
+{{ .values.imageTag | default .root.Values.image.tag | default .root.Chart.AppVersion }}
+{{- end }}
 
 {{/* Selectors are immutable, so these labels must never change. */}}
 {{- define "holdfast.selector" -}}
@@ -27,7 +28,7 @@
 labels:
   {{- merge (include "holdfast.selector" . | fromYaml) .values.podLabels | toYaml | nindent 2 }}
 {{- $annotations := deepCopy .values.podAnnotations }}
-{{- if .root.Values.restartOnConfigChange }}
+{{- if and .root.Values.restartOnConfigChange (ne .component "key") }}
 {{- $_ := set $annotations "checksum/config" (include "holdfast.config" .root | sha256sum) }}
 {{- end }}
 {{- with $annotations }}
@@ -37,11 +38,11 @@ annotations:
 {{- end }}
 
 {{- define "holdfast.podSpec" -}}
-automountServiceAccountToken: false
+automountServiceAccountToken: {{ hasKey . "serviceAccountName" }}
 enableServiceLinks: false
 securityContext:
   {{- toYaml .root.Values.podSecurityContext | nindent 2 }}
-{{- $shared := pick .root.Values "imagePullSecrets" "serviceAccountName" }}
+{{- $shared := merge (pick . "serviceAccountName") (pick .root.Values "imagePullSecrets" "serviceAccountName") }}
 {{- range $key, $value := merge $shared (pick .values "nodeSelector" "tolerations" "affinity" "priorityClassName") }}
 {{- if $value }}
 {{ dict $key $value | toYaml }}
@@ -51,7 +52,7 @@ securityContext:
 
 {{- define "holdfast.container" -}}
 {{- $values := .root.Values -}}
-image: {{ $values.image.repository }}:{{ .values.imageTag | default $values.image.tag | default .root.Chart.AppVersion }}
+image: {{ $values.image.repository }}:{{ include "holdfast.imageTag" . }}
 {{- with $values.image.pullPolicy }}
 imagePullPolicy: {{ . }}
 {{- end }}
@@ -64,12 +65,14 @@ securityContext:
   allowPrivilegeEscalation: false
   readOnlyRootFilesystem: true
   capabilities: {drop: [ALL]}
+{{- if ne .component "key" }}
 envFrom:
   {{- if $values.environmentSecret }}
   - secretRef: {name: {{ quote $values.environmentSecret }}}
   {{- else }}
   - secretRef: {name: {{ include "holdfast.name" .root }}-environment, optional: true}
   {{- end }}
+{{- end }}
 {{- end }}
 
 {{/* The user's additions to the lists of every pod. They may be empty, so they carry their own indentation. */}}

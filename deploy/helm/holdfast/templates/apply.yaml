@@ -1,6 +1,7 @@
 {{- $name := include "holdfast.name" . }}
 {{- $pod := dict "root" . "component" "apply" "values" .Values.apply }}
 {{- $isSecured := or .Values.security.tls .Values.security.tokens }}
+{{- $hasKey := include "holdfast.hasKey" . }}
 {{- $scripts := dict }}
 {{- range $jobName, $job := .Values.jobs }}
 {{- /* `--set jobs.NAME=null` leaves the key. */}}
@@ -65,6 +66,9 @@ spec:
           env:
             - {name: HOLDFAST_REST, value: "{{ include "holdfast.scheme" . }}://{{ $name }}-rest:8081"}
             - {name: HOLDFAST_CLIENT_CONFIG, value: /jobs/client.yaml}
+            {{- if $hasKey }}
+            - {name: HOLDFAST_TOKEN_FILE, value: /etc/holdfast-security/admin.token}
+            {{- end }}
             {{- include "holdfast.extraEnv" . }}
           volumeMounts:
             - {name: jobs, mountPath: /jobs}
@@ -74,10 +78,12 @@ spec:
             {{- include "holdfast.extraVolumeMounts" . }}
       volumes:
         - {name: jobs, secret: {secretName: {{ $secret }}, defaultMode: 0440}}
-        {{- if $isSecured }}
+        {{- if $hasKey }}
+        {{- include "holdfast.keyVolume" (dict "root" . "file" "admin.token") }}
+        {{- else if $isSecured }}
         - name: security
           secret:
-            secretName: {{ include "holdfast.securitySecret" . }}
+            secretName: {{ include "holdfast.certificatesSecret" . }}
             defaultMode: 0440
             items:
               {{- if .Values.security.tls }}

@@ -1,6 +1,7 @@
 {{- $name := include "holdfast.name" . }}
 {{- $pod := dict "root" . "component" "coordinator" "values" .Values.coordinators }}
 {{- $isSecured := or .Values.security.tls .Values.security.tokens }}
+{{- $hasKey := include "holdfast.hasKey" . }}
 {{- $replicas := int .Values.coordinators.replicas }}
 {{- with lookup "v1" "ConfigMap" .Release.Namespace $name }}
 {{- $ids := get (get .data "holdfast.yaml" | fromYaml) "high-availability.kubernetes.ids" | default "1,2,3" }}
@@ -42,13 +43,16 @@ spec:
             matchLabels: {{ include "holdfast.selector" $pod }}
       containers:
         - name: coordinator
-          args: [coordinator, --config, /etc/holdfast/holdfast.yaml
+          args: [coordinator, --config, /etc/holdfast/holdfast.yaml{{ include "holdfast.securityArgs" $pod }}
             {{- if .Values.zookeeper.enabled }}, -Dzookeeper.port=2181, -Dzookeeper.bind-address=0.0.0.0{{ end }}]
           {{- include "holdfast.container" $pod | nindent 10 }}
           # For commands that `kubectl exec` runs.
           env:
             - {name: HOLDFAST_REST, value: "{{ include "holdfast.scheme" . }}://localhost:8081"}
             - {name: HOLDFAST_CLIENT_CONFIG, value: /etc/holdfast/holdfast.yaml}
+            {{- if $hasKey }}
+            - {name: HOLDFAST_TOKEN_FILE, value: /etc/holdfast-security/join.token}
+            {{- end }}
             {{- include "holdfast.extraEnv" . }}
           ports:
             - {name: rpc, containerPort: 6123}
@@ -72,8 +76,10 @@ spec:
             {{- include "holdfast.extraVolumeMounts" . }}
       volumes:
         - {name: config, configMap: {name: {{ $name }}}}
-        {{- if $isSecured }}
-        - {name: security, secret: {secretName: {{ include "holdfast.securitySecret" . }}, defaultMode: 0440}}
+        {{- if $hasKey }}
+        {{- include "holdfast.keyVolume" (dict "root" . "file" "join.token") }}
+        {{- else if $isSecured }}
+        - {name: security, secret: {secretName: {{ include "holdfast.certificatesSecret" . }}, defaultMode: 0440}}
         {{- end }}
         {{- include "holdfast.extraVolumes" . }}
   volumeClaimTemplates:

@@ -1,6 +1,8 @@
 {{- if .Values.workers.enabled }}
 {{- $name := include "holdfast.name" . }}
 {{- $pod := dict "root" . "component" "worker" "values" (omit .Values.workers "tolerations") }}
+{{- $hasKey := include "holdfast.hasKey" . }}
+{{- $isSecured := and .Values.security.tls (not (and $hasKey (include "holdfast.predatesKeys" $pod))) }}
 apiVersion: apps/v1
 kind: Deployment
 metadata:
@@ -36,7 +38,7 @@ spec:
             matchLabels: {{ include "holdfast.selector" $pod }}
       containers:
         - name: worker
-          args: [worker, --config, /etc/holdfast/holdfast.yaml]
+          args: [worker, --config, /etc/holdfast/holdfast.yaml{{ include "holdfast.securityArgs" $pod }}]
           {{- include "holdfast.container" $pod | nindent 10 }}
           # Kubernetes copies the zone from the node to the pod from version 1.35 on. Without the label it is empty.
           env:
@@ -55,18 +57,20 @@ spec:
             failureThreshold: 6
           volumeMounts:
             - {name: config, mountPath: /etc/holdfast}
-            {{- if .Values.security.tls }}
+            {{- if $isSecured }}
             - {name: security, mountPath: /etc/holdfast-security}
             {{- end }}
             - {name: tmp, mountPath: /tmp}
             {{- include "holdfast.extraVolumeMounts" . }}
       volumes:
         - {name: config, configMap: {name: {{ $name }}}}
-        {{- if .Values.security.tls }}
+        {{- if and $isSecured $hasKey }}
+        {{- include "holdfast.keyVolume" (dict "root" . "file" "worker.token") }}
+        {{- else if $isSecured }}
         # Neither the tokens nor the key of REST: a job can read a worker's files.
         - name: security
           secret:
-            secretName: {{ include "holdfast.securitySecret" . }}
+            secretName: {{ include "holdfast.certificatesSecret" . }}
             defaultMode: 0440
             items:
               - {key: internal.pem, path: internal.pem}
