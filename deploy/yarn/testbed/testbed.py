@@ -56,6 +56,7 @@ class Yarn:
             JAVA_TOOL_OPTIONS=f"-Djdk.net.hosts.file={work}/hosts -XX:-UsePerfData",
             HADOOP_CONF_DIR=str(work / self.manager / "conf"),
             HADOOP_CLASSPATH=f"{libs}/*",
+            XDG_CONFIG_HOME=str(work / "config"),
         )
         for host in self.manager, *self.nodes:
             self.configure(host)

@@ -24,10 +24,17 @@ final class Binary {
 
     private final File program;
     private final File config;
+    /** Null for a cluster without a key. */
+    private File adminToken;
 
     Binary(File program, File config) {
         this.program = program.getAbsoluteFile();
         this.config = config.getAbsoluteFile();
+    }
+
+    /** Later commands use this token of the cluster key, and not the one of the environment. */
+    void useToken(File file) {
+        adminToken = file.getAbsoluteFile();
     }
 
     /** One run. */
@@ -144,6 +151,10 @@ final class Binary {
         builder.environment().putIfAbsent("HOLDFAST_CLIENT_CONFIG", config.getPath());
         for (String name : Arrays.asList("HOLDFAST_CLIENT_CONFIG", "HOLDFAST_TOKEN_FILE")) {
             builder.environment().computeIfPresent(name, (same, path) -> path.isEmpty() ? null : new File(path).getAbsolutePath());
+        }
+        if (adminToken != null) {
+            builder.environment().remove("HOLDFAST_TOKEN");
+            builder.environment().put("HOLDFAST_TOKEN_FILE", adminToken.getPath());
         }
         return builder;
     }

@@ -3,6 +3,7 @@ package holdfast.yarn;
 import java.io.File;
 import java.io.IOException;
 import java.net.URISyntaxException;
+import java.nio.file.Path;
 import java.util.ArrayList;
 import java.util.Arrays;
 import java.util.Collections;
@@ -30,13 +31,14 @@ import org.apache.hadoop.yarn.conf.YarnConfiguration;
 import org.apache.hadoop.yarn.exceptions.ApplicationNotFoundException;
 import org.apache.hadoop.yarn.exceptions.YarnException;
 
-/** `holdfast-yarn start|status|scale|stop`. */
+/** `holdfast-yarn start|status|env|scale|stop`. */
 public final class Client {
     private static final String USAGE = String.join("\n",
             "Runs Holdfast on Hadoop YARN.",
             "",
-            "  holdfast-yarn start       submit the cluster, wait for it, and print its addresses",
+            "  holdfast-yarn start       submit the cluster, wait for it, and print what `env` prints",
             "  holdfast-yarn status      show containers, problems and the cluster",
+            "  holdfast-yarn env         print the variables for `holdfast` commands: eval \"$(holdfast-yarn env)\"",
             "  holdfast-yarn scale N     change the number of workers until the next start",
             "  holdfast-yarn stop        stop workers, then coordinators; the next start resumes the jobs",
             "",
@@ -46,6 +48,7 @@ public final class Client {
             "  --timeout SECONDS   how long to wait; then stop kills, and the others give up [default: 300]",
             "",
             "Exit codes: 0 done, 1 failed or no leader, 2 wrong usage or configuration");
+    private static final List<String> RESERVED_NAMES = Arrays.asList("tmp", Keys.DIRECTORY);
     private static final long MASTER_MB = 512;
     private static final long POLL_MS = 500;
 
@@ -57,7 +60,10 @@ public final class Client {
     private final Configuration hadoop = Containers.hadoop();
     private final Kerberos kerberos;
     private final Folder folder;
+    private final Keys keys;
     private final YarnClient yarn = YarnClient.createYarnClient();
+    /** This user's copies of the REST tokens. Null for a cluster without a key. */
+    private Path credentials;
 
     private Client(Map<String, String> options, boolean starts) throws IOException, InterruptedException {
         program = program(options.get("--binary"));
@@ -68,6 +74,7 @@ public final class Client {
         kerberos = new Kerberos(settings, config);
         kerberos.logIn(hadoop);
         folder = Folder.of(settings, hadoop);
+        keys = new Keys(settings, config, binary, folder);
         yarn.init(hadoop);
         yarn.start();
     }
@@ -100,13 +107,15 @@ public final class Client {
             new Client(options, true).start(words.contains("--recover"));
         } else if (command.equals("status")) {
             new Client(options, false).status();
+        } else if (command.equals("env")) {
+            new Client(options, false).env();
         } else if (command.equals("stop")) {
             new Client(options, false).stop();
         } else if (words.size() == 2 && words.get(0).equals("scale")) {
             int workers = count("scale", words.get(1));
             new Client(options, false).scale(workers);
         } else {
-            throw new Refusal("expected start, status, scale N or stop, not '" + command + "'\n\n" + USAGE);
+            throw new Refusal("expected start, status, env, scale N or stop, not '" + command + "'\n\n" + USAGE);
         }
     }
 
@@ -132,6 +141,7 @@ public final class Client {
 
     private void start(boolean recovers) throws IOException, YarnException, InterruptedException {
         Map<String, File> files = files();
+        keys.check(files.values());
         Wish before = folder.wish();
         if (before != null && isAlive(before)) {
             throw new IOException("cluster '" + settings.cluster + "' runs already, as " + before.application
@@ -146,6 +156,7 @@ public final class Client {
         String application = context.getApplicationId().toString();
         Wish wish = new Wish(before == null ? 1 : before.version + 1, application, settings.number("yarn.workers", 0), false);
         folder.create();
+        Map<String, String> keyFiles = keys.prepare();
         folder.record(wish);
         if (lost != null) {
             folder.record(lost.recovering(true));
@@ -153,17 +164,27 @@ public final class Client {
         if (before != null) {
             folder.forget(before.application);
         }
-        if (!kerberos.files().isEmpty()) {
-            folder.restrict(application);
-        }
+        folder.restrict(application);
         for (Map.Entry<String, File> file : files.entrySet()) {
             folder.ship(application, file.getValue(), file.getKey());
         }
+        for (Map.Entry<String, String> file : keyFiles.entrySet()) {
+            folder.shipText(application, file.getKey(), file.getValue());
+        }
+        connect(application);
         context.setAMContainerSpec(master(application));
         yarn.submitApplication(context);
         System.err.println("submitted " + application);
         await(wish);
-        printAddresses();
+        printVariables();
+    }
+
+    private void connect(String application) throws IOException {
+        credentials = keys.fetch(application);
+        if (credentials != null) {
+            settings.useKey();
+            binary.useToken(Keys.local(credentials, Keys.ADMIN).toFile());
+        }
     }
 
     private Plan lostPlan() throws IOException {
@@ -189,7 +210,7 @@ public final class Client {
             if (!file.isFile()) {
                 throw new Refusal("'security.kerberos.*' names " + file + ", which is not a file");
             }
-            if (name.equals("tmp") || files.put(name, file) != null) {
+            if (RESERVED_NAMES.contains(name) || files.put(name, file) != null) {
                 throw new Refusal("containers have a '" + name + "' already; change 'yarn.security.kerberos.localized-keytab-path'");
             }
         });
@@ -198,7 +219,7 @@ public final class Client {
             if (!file.exists()) {
                 throw new Refusal("'yarn.ship-files' names " + file + ", which is not there");
             }
-            if (file.getName().equals("tmp") || files.put(file.getName(), file) != null) {
+            if (RESERVED_NAMES.contains(file.getName()) || files.put(file.getName(), file) != null) {
                 throw new Refusal("'yarn.ship-files': containers have a '" + file.getName() + "' already; rename " + file);
             }
         }
@@ -271,8 +292,8 @@ public final class Client {
                 + " -XX:+IgnoreUnrecognizedVMOptions --enable-native-access=ALL-UNNAMED --sun-misc-unsafe-memory-access=allow"
                 + " -XX:CompressedClassSpaceSize=64m -Dlog4j.configuration=holdfast/yarn/master.properties "
                 + Master.class.getName() + Containers.toLogs();
-        return ContainerLaunchContext.newInstance(folder.shipped(application), environment, Collections.singletonList(command),
-                null, Kerberos.masterTokens(folder.path, hadoop), null);
+        return ContainerLaunchContext.newInstance(Keys.withOnly(Keys.ADMIN, folder.shipped(application)), environment,
+                Collections.singletonList(command), null, Kerberos.masterTokens(folder.path, hadoop), null);
     }
 
     /** Waits for a leader with the wished workers, and passes the master's problems on meanwhile. */
@@ -317,17 +338,32 @@ public final class Client {
             System.out.println("! " + state.getDiagnostics().trim());
         }
         System.out.print(folder.report(wish.application));
-        View view = binary.look(settings, printAddresses());
+        View view = binary.look(settings, printVariables());
         if (view.leader == null) {
             throw new IOException("no leader answers; a majority of the coordinators must be up" + view.complaints);
         }
         System.out.print("\n" + binary.call("status", "--rest", view.leader));
     }
 
-    private Plan printAddresses() throws IOException {
+    private void env() throws IOException, YarnException {
+        running();
+        printVariables();
+    }
+
+    private Plan printVariables() throws IOException {
         Plan plan = settings.coordinators == 0 ? null : folder.plan();
         System.out.println("export HOLDFAST_REST=" + String.join(",", settings.rest(plan)));
+        if (credentials != null) {
+            System.out.println("export HOLDFAST_TOKEN_FILE=" + quoted(Keys.local(credentials, Keys.ADMIN)));
+            System.out.println("# The certificate authority for curl and Flink's clients: " + Keys.local(credentials, Keys.AUTHORITY));
+        }
         return plan;
+    }
+
+    /** For a shell. */
+    private static String quoted(Path file) {
+        String text = file.toString();
+        return text.matches("[\\w./-]+") ? text : "'" + text.replace("'", "'\\''") + "'";
     }
 
     private void scale(int workers) throws IOException, YarnException, InterruptedException {
@@ -362,6 +398,7 @@ public final class Client {
         System.out.println("cluster '" + settings.cluster + "' is stopped");
     }
 
+    /** Also connects to the application. */
     private Wish running() throws IOException, YarnException {
         Wish wish = folder.wish();
         if (wish == null) {
@@ -371,6 +408,7 @@ public final class Client {
             throw new IOException("cluster '" + settings.cluster + "' does not run: " + wish.application
                     + " has ended. Start it with `holdfast-yarn start`");
         }
+        connect(wish.application);
         return wish;
     }
 

@@ -11,6 +11,7 @@ import java.util.Map;
 import java.util.Set;
 import java.util.TreeSet;
 import org.apache.hadoop.conf.Configuration;
+import org.apache.hadoop.security.UserGroupInformation;
 import org.apache.hadoop.yarn.api.ApplicationConstants;
 import org.apache.hadoop.yarn.api.protocolrecords.AllocateResponse;
 import org.apache.hadoop.yarn.api.records.Container;
@@ -166,10 +167,14 @@ final class Containers {
 
     // The calls below may take long, and any thread may make them.
 
-    /** With `exec` the binary gets YARN's signals, and YARN its exit code. */
+    /**
+     * With `exec` the binary gets YARN's signals, and YARN its exit code. The delegation tokens are for the NodeManager, and a job
+     * could read the container's copy.
+     */
     void launch(Container container, String role, Map<String, String> environment, Map<String, LocalResource> files,
             ByteBuffer tokens) throws IOException, YarnException {
-        String command = "exec ./holdfast " + role + " --config holdfast.yaml" + toLogs();
+        String tokenFile = UserGroupInformation.HADOOP_TOKEN_FILE_LOCATION;
+        String command = "rm -f $" + tokenFile + "; unset " + tokenFile + "; exec ./holdfast " + role + " --config holdfast.yaml" + toLogs();
         nodes.startContainer(container,
                 ContainerLaunchContext.newInstance(files, environment, Collections.singletonList(command), null, tokens, null));
     }

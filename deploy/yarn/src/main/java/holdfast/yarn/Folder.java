@@ -27,7 +27,8 @@ import org.apache.hadoop.yarn.api.records.URL;
  *
  * <pre>
  * plan-N, wish-N       the highest N counts; of two writers of the same N one fails
- * APPLICATION/files/   what every container gets
+ * keys/join.token      the cluster key, unless the settings name one or need none
+ * APPLICATION/files/   what containers get; each gets at most one of the keys
  * APPLICATION/report   the master's containers and problems
  * </pre>
  */
@@ -56,11 +57,28 @@ final class Folder {
         }
     }
 
-    /** Keeps a keytab private even in a folder that was created, or opened to others, by hand. Call it before shipping one. */
+    /** Keeps keys and a keytab private even in a folder that was created, or opened to others, by hand. Call it before shipping. */
     void restrict(String application) throws IOException {
-        Path files = new Path(path, application + "/files");
-        fs.mkdirs(files);
-        fs.setPermission(files, new FsPermission("700"));
+        makePrivate(new Path(path, application + "/files"));
+    }
+
+    private void makePrivate(Path directory) throws IOException {
+        fs.mkdirs(directory);
+        fs.setPermission(directory, new FsPermission("700"));
+    }
+
+    Path keyPath() {
+        return new Path(path, "keys/join.token");
+    }
+
+    /** Null until a start has generated the cluster key. */
+    String key() throws IOException {
+        return fs.exists(keyPath()) ? read(keyPath()) : null;
+    }
+
+    void recordKey(String text) throws IOException {
+        makePrivate(keyPath().getParent());
+        writeNew(keyPath(), text);
     }
 
     /** Null before the first coordinators are placed. */
@@ -76,11 +94,11 @@ final class Folder {
     }
 
     void record(Plan plan) throws IOException {
-        writeNew("plan-" + plan.version, plan.text());
+        writeNew(new Path(path, "plan-" + plan.version), plan.text());
     }
 
     void record(Wish wish) throws IOException {
-        writeNew("wish-" + wish.version, wish.text());
+        writeNew(new Path(path, "wish-" + wish.version), wish.text());
     }
 
     /** Empty before the master's first one, and while it writes. */
@@ -99,6 +117,16 @@ final class Folder {
     /** Copies a file or a directory, which containers then find under {@code name}. */
     void ship(String application, File from, String name) throws IOException {
         fs.copyFromLocalFile(new Path(from.toURI()), new Path(path, application + "/files/" + name));
+    }
+
+    void shipText(String application, String name, String text) throws IOException {
+        write(new Path(path, application + "/files/" + name), text);
+    }
+
+    /** Null if the application has no such file. */
+    String shippedText(String application, String name) throws IOException {
+        Path file = new Path(path, application + "/files/" + name);
+        return fs.exists(file) ? read(file) : null;
     }
 
     Map<String, LocalResource> shipped(String application) throws IOException {
@@ -151,9 +179,8 @@ final class Folder {
     }
 
     /** The file appears whole or not at all. HDFS refuses to rename onto a file; elsewhere the look before has to do. */
-    private void writeNew(String name, String text) throws IOException {
-        Path draft = new Path(path, "draft-" + UUID.randomUUID());
-        Path file = new Path(path, name);
+    private void writeNew(Path file, String text) throws IOException {
+        Path draft = new Path(file.getParent(), "draft-" + UUID.randomUUID());
         write(draft, text);
         if (fs.exists(file) || !fs.rename(draft, file)) {
             fs.delete(draft, false);

@@ -11,6 +11,7 @@ import java.util.LinkedHashMap;
 import java.util.Map;
 import org.apache.hadoop.conf.Configuration;
 import org.apache.hadoop.fs.FileSystem;
+import org.apache.hadoop.fs.FileUtil;
 import org.apache.hadoop.fs.Path;
 import org.apache.hadoop.io.DataOutputBuffer;
 import org.apache.hadoop.security.Credentials;
@@ -148,6 +149,14 @@ final class Kerberos {
             if (token.getKind().equals(AMRMTokenIdentifier.KIND_NAME)) {
                 UserGroupInformation.getLoginUser().addToken(token);
             }
+        }
+    }
+
+    /** Deletes the container's copy of the tokens that the login has read, because a job on this node could read it too. */
+    static void deleteTokenFile() {
+        String path = System.getenv(UserGroupInformation.HADOOP_TOKEN_FILE_LOCATION);
+        if (path != null) {
+            FileUtil.fullyDelete(new File(path));
         }
     }
 

@@ -103,6 +103,10 @@ public final class Master implements Effects {
         kerberos.logIn(hadoop);
         folder = new Folder(new Path(System.getenv(FOLDER_VARIABLE)), hadoop);
         files = folder.shipped(application);
+        if (files.containsKey(Keys.ADMIN)) {
+            settings.useKey();
+            binary.useToken(new File(Keys.ADMIN));
+        }
         coordinators = new Coordinators(settings, this, plan());
         sawWish(wish());
         nodeExpiryMs = hadoop.getLong(YarnConfiguration.RM_NM_EXPIRY_INTERVAL_MS,
@@ -132,6 +136,7 @@ public final class Master implements Effects {
     }
 
     private void run() throws IOException, YarnException, InterruptedException {
+        Kerberos.deleteTokenFile();
         yarn.register(System.getenv("NM_HOST")).forEach(this::adopt);
         while (ending == null || !boxes.isEmpty()) {
             long nowMs = nowMs();
@@ -428,9 +433,13 @@ public final class Master implements Effects {
         if (box.number != Box.WORKER) {
             environment.put("HOLDFAST_YARN_STANDING", plan.standing(box.number).toString());
         }
+        String key = box.number == Box.WORKER ? Keys.WORKER : Keys.CLUSTER;
+        if (files.containsKey(key)) {
+            environment.put(Keys.KEY_FILE_VARIABLE, key);
+        }
         containerThreads.execute(() -> {
             try {
-                yarn.launch(container, box.number == Box.WORKER ? "worker" : "coordinator", environment, files,
+                yarn.launch(container, box.number == Box.WORKER ? "worker" : "coordinator", environment, Keys.withOnly(key, files),
                         kerberos.containerTokens(folder.path, hadoop));
             } catch (IOException | YarnException | RuntimeException e) {
                 inbox.add(() -> {

@@ -41,6 +41,8 @@ final class Settings {
     final int workerCores;
     final long heartbeatMs;
     final long askingHeartbeatMs;
+    /** Whether the application was started with a cluster key, which the file need not name. */
+    private boolean hasKey;
 
     Settings(String lines) {
         for (String pair : DEFAULTS) {
@@ -149,6 +151,17 @@ final class Settings {
         return new Refusal("'" + key + "' must be " + expected + ", not '" + get(key) + "'");
     }
 
+    /** Whether the file asks for its own certificates, or for no protection. */
+    boolean choosesSecurity() {
+        return flag("security.ssl.internal.enabled", false) || flag("security.ssl.rest.enabled", false)
+                || flag("security.insecure", false);
+    }
+
+    /** From now on the URLs are those of a cluster with a key. */
+    void useKey() {
+        hasKey = true;
+    }
+
     /** The URL of the coordinator on a node. */
     String rest(String host) {
         return scheme() + host + ":" + get("rest.port");
@@ -171,6 +184,6 @@ final class Settings {
     }
 
     private String scheme() {
-        return get("security.ssl.rest.enabled").equalsIgnoreCase("true") ? "https://" : "http://";
+        return hasKey || flag("security.ssl.rest.enabled", false) ? "https://" : "http://";
     }
 }

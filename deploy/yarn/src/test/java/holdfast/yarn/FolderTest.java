@@ -5,6 +5,8 @@ import static org.junit.Assert.assertNull;
 import static org.junit.Assert.assertThrows;
 
 import java.io.IOException;
+import java.nio.file.Files;
+import java.nio.file.attribute.PosixFilePermissions;
 import java.util.Collections;
 import org.apache.hadoop.conf.Configuration;
 import org.apache.hadoop.fs.Path;
@@ -30,5 +32,16 @@ public class FolderTest {
         folder.record(first.founded("one"));
         assertThrows(IOException.class, () -> folder.record(first.founded("other")));
         assertEquals("cluster one\ncoordinator 1 a\n", folder.plan().text());
+    }
+
+    @Test
+    public void theFirstKeyStaysAndIsPrivate() throws IOException {
+        Folder folder = folder();
+        assertNull(folder.key());
+        folder.recordKey("one");
+        assertThrows(IOException.class, () -> folder.recordKey("other"));
+        assertEquals("one", folder.key());
+        assertEquals(PosixFilePermissions.fromString("rwx------"),
+                Files.getPosixFilePermissions(directory.getRoot().toPath().resolve("keys")));
     }
 }
