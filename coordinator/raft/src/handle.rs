@@ -144,6 +144,14 @@ impl RaftHandle {
         Box::pin(self.core.add_member(id, addr))
     }
 
+    /// As [`Self::add_member`], for coordinators that are no members yet. They become voters together.
+    ///
+    /// # Errors
+    /// See [`MembershipError`].
+    pub fn add_members(&self, new: Vec<(NodeId, MemberAddr)>) -> BoxFuture<'_, Result<(), MembershipError>> {
+        Box::pin(self.core.add_members(new))
+    }
+
     /// Puts a coordinator that waits with an empty disk in the place of the member with its number, at `addr` or where that
     /// member was. False if the member has its disk, so that nothing is to replace. Can be repeated.
     ///

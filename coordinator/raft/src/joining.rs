@@ -50,6 +50,37 @@ impl RaftCore {
         }
     }
 
+    /// Adds new coordinators, which become voters in one change. Added one by one, a second voter would be needed for every
+    /// commit until the third one votes.
+    pub(crate) async fn add_members(&self, new: Vec<(NodeId, MemberAddr)>) -> Result<(), MembershipError> {
+        self.require_leader()?;
+        let adding = async {
+            let _one_at_a_time = self.changing.lock().await;
+            self.finish_change().await?;
+            let mut records = BTreeMap::new();
+            for (id, addr) in &new {
+                let applicant = self.meet(*id, &addr.rpc).await?;
+                if self.record_of(*id).is_some() {
+                    return Err(MembershipError::Invalid(format!(
+                        "coordinator {id} is already a member"
+                    )));
+                }
+                self.require_fit(*id, addr, &applicant)?;
+                // The list of peers may have the address of an earlier owner of the id.
+                let configured = self.config.peers.get(id).map(|addr| addr.rpc.as_str());
+                let record = NodeInfo {
+                    former_rpc: former_addresses(&addr.rpc, configured, None),
+                    ..new_record(addr, applicant)
+                };
+                records.insert(id.0, record);
+            }
+            let ids = Vec::from_iter(records.keys().copied());
+            self.change(ChangeMembers::AddNodes(records)).await?;
+            self.promote(&ids).await
+        };
+        adding.await.map_err(leadership_lost)
+    }
+
     /// Gives a number to the coordinator that waits with an empty disk at `addr`, or where the number was. False if the
     /// member's own directory answers there. Whatever interrupts it, the same call finishes it.
     pub(crate) async fn replace_member(
@@ -156,7 +187,7 @@ impl RaftCore {
     async fn join(&self, id: NodeId, record: NodeInfo) -> Result<(), MembershipError> {
         self.change(ChangeMembers::AddNodes(BTreeMap::from([(id.0, record)])))
             .await?;
-        self.promote(id.0).await
+        self.promote(&[id.0]).await
     }
 
     /// The coordinator is one of ours, which may have stopped half way.
@@ -170,7 +201,7 @@ impl RaftCore {
                  high-availability.raft.peers of every coordinator, and restart them one by one"
             )));
         }
-        self.promote(id.0).await
+        self.promote(&[id.0]).await
     }
 }
 

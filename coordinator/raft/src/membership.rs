@@ -47,16 +47,21 @@ impl RaftCore {
         })
     }
 
-    /// Makes a voter of a learner once it has the log. The caller holds `changing`.
-    pub(crate) async fn promote(&self, id: u64) -> Result<(), MembershipError> {
-        if self
-            .raft_metrics()
-            .membership_config
-            .voter_ids()
-            .any(|voter| voter == id)
-        {
+    /// Makes voters of learners in one change, once they have the log. The caller holds `changing`.
+    pub(crate) async fn promote(&self, ids: &[u64]) -> Result<(), MembershipError> {
+        let voters: BTreeSet<u64> = self.raft_metrics().membership_config.voter_ids().collect();
+        let learners: BTreeSet<u64> = ids.iter().copied().filter(|id| !voters.contains(id)).collect();
+        if learners.is_empty() {
             return Ok(());
         }
+        for id in &learners {
+            self.require_caught_up(*id).await?;
+            self.require_disk(*id).await?;
+        }
+        self.change(ChangeMembers::AddVoterIds(learners)).await.map(drop)
+    }
+
+    async fn require_caught_up(&self, id: u64) -> Result<(), MembershipError> {
         let began = Instant::now();
         let mut answered = began;
         let caught_up = async {
@@ -84,11 +89,7 @@ impl RaftCore {
                     "coordinator {id} was added as a learner and has not caught up with the log yet; it \
                      becomes a voter when it has"
                 ))
-            })??;
-        self.require_disk(id).await?;
-        self.change(ChangeMembers::AddVoterIds(BTreeSet::from([id])))
-            .await
-            .map(drop)
+            })?
     }
 
     /// A new member responds from memory even while its disk hangs, and the entry that promotes it may need its vote and
@@ -110,7 +111,7 @@ impl RaftCore {
     }
 
     /// Completes a change that was left in its joint configuration, if there is one, by keeping the new set of voters.
-    /// Returns the members that this removes. Only a leader of release 0.4 or earlier changes one voter in two entries.
+    /// Returns the members that this removes. A change of two voters has two entries, as has every change of release 0.4.
     ///
     /// Every other change begins with this. openraft would mix the two, and the limits here reckon with one set.
     pub(crate) async fn finish_change(&self) -> Result<BTreeSet<u64>, MembershipError> {

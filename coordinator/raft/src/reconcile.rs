@@ -67,9 +67,15 @@ async fn poll_once(core: &RaftCore, observed: &mut ObservedMembership) -> Result
         return core.finish_change().await.map(drop);
     }
     let learners: Vec<u64> = membership.non_write_voter_ids().collect();
-    if let Some(id) = learners.iter().find(|id| is_caught_up(core, &metrics, **id)) {
-        tracing::info!(id, "a learner has caught up; promoting it to a voter");
-        return core.promote(*id).await;
+    let ready = Vec::from_iter(
+        learners
+            .iter()
+            .copied()
+            .filter(|id| is_caught_up(core, &metrics, *id)),
+    );
+    if !ready.is_empty() {
+        tracing::info!(ids = ?ready, "a learner has caught up; promoting it to a voter");
+        return core.promote(&ready).await;
     }
     if looks == SLOW_LOOKS && !learners.is_empty() {
         tracing::warn!(

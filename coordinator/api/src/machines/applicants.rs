@@ -131,7 +131,7 @@ impl VoterApplicants {
         self.0.insert(rpc.to_owned(), applicant);
     }
 
-    /// Whether the applicant at `rpc` is to be added now. The caller adds one at a time.
+    /// Whether the applicant at `rpc` is to be added now. The caller makes one change at a time.
     pub(super) fn admits(&self, roster: &VoterRoster, rpc: &str, now_ms: u64) -> bool {
         let running = || self.running(roster, now_ms);
         let Some((_, own)) = running().find(|(address, _)| *address == rpc) else {
@@ -144,6 +144,13 @@ impl VoterApplicants {
             return is_successor(own) || !running().any(|(_, other)| is_successor(other));
         }
         members < self.target(roster, now_ms) as usize && running().any(|(_, other)| other.id != own.id)
+    }
+
+    /// The running applicant that is added together with an admitted one, if the number of members is odd.
+    pub(super) fn partner_of(&self, roster: &VoterRoster, id: u64, now_ms: u64) -> Option<(u64, String)> {
+        let others = self.running(roster, now_ms).filter(|(_, other)| other.id != id);
+        let (rpc, partner) = others.max_by_key(|(_, other)| other.seen_ms)?;
+        (!roster.members.len().is_multiple_of(2)).then(|| (partner.id, rpc.clone()))
     }
 
     /// The addresses of the running applicants, each with whether it is to be added now.
@@ -215,7 +222,11 @@ mod tests {
         if !roster.members.contains_key(&id) {
             table.apply(roster, id, rpc, roster.configured, now_ms);
             if table.admits(roster, rpc, now_ms) {
-                roster.members.insert(id, rpc.to_owned());
+                let partner = table.partner_of(roster, id, now_ms);
+                roster
+                    .members
+                    .extend(partner.into_iter().chain([(id, rpc.to_owned())]));
+                assert!(!roster.members.len().is_multiple_of(2));
             }
         }
     }

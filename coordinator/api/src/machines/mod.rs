@@ -130,6 +130,8 @@ fn overview(api: &Api, may_vote: bool) -> Result<MachinesOverview, ApiError> {
         cluster_id.ok_or_else(|| ApiError::unavailable("the cluster is still starting; try again"))?;
     let roster = roster(api);
     let now_ms = api.deps.clock.now_ms();
+    let is_settling = !roster.has_absent_voter
+        && api.deps.handle.failures_tolerated() < roster.members.len().saturating_sub(1) / 2;
     let applicants = api.enrolments.applicants.lock();
     let (admitted, waiting): (Vec<_>, Vec<_>) =
         (applicants.verdicts(&roster, now_ms).into_iter()).partition(|(_, is_admitted)| *is_admitted);
@@ -139,7 +141,7 @@ fn overview(api: &Api, may_vote: bool) -> Result<MachinesOverview, ApiError> {
         target_voters: applicants.target(&roster, now_ms),
         members: members(api),
         waiting: waiting.into_iter().map(|(rpc, _)| rpc).collect(),
-        is_growing: !admitted.is_empty(),
+        is_growing: is_settling || !admitted.is_empty(),
         workers: workers
             .map(|worker| (worker.resource_id, worker.attached == Some(true)))
             .collect(),
@@ -208,23 +210,26 @@ async fn apply(State(api): ApiState, headers: HeaderMap, body: Bytes) -> JsonRes
     let turn = enrolments.admitting.try_lock();
     let roster = roster(&api);
     let now_ms = api.deps.clock.now_ms();
-    let is_admitted = {
+    let (is_admitted, partner) = {
         let mut applicants = enrolments.applicants.lock();
         applicants.apply(&roster, id, &rpc, voters, now_ms);
-        turn.is_ok() && applicants.admits(&roster, &rpc, now_ms)
+        let is_admitted = turn.is_ok() && applicants.admits(&roster, &rpc, now_ms);
+        (is_admitted, applicants.partner_of(&roster, id, now_ms))
     };
     Ok(Json(match roster.members.get(&id) {
         Some(address) if *address == rpc => ApplicationStatus::Member,
         Some(_) => ApplicationStatus::IdTaken,
         None if is_admitted => {
-            let addr = MemberAddr {
-                rpc: rpc.clone(),
-                rest: String::new(),
+            let new = Vec::from_iter(partner.into_iter().chain([(id, rpc)]));
+            let member = |(id, rpc): &(u64, String)| {
+                let (rpc, rest) = (rpc.clone(), String::new());
+                (NodeId(*id), MemberAddr { rpc, rest })
             };
-            // No member has the id, so this removes none. Unlike `add_member`, it overrides the address that the list of peers
-            // may have for an earlier owner of the id.
-            api.deps.handle.replace_member(NodeId(id), Some(addr)).await?;
-            tracing::info!(id, rpc, "coordinator added");
+            api.deps
+                .handle
+                .add_members(new.iter().map(member).collect())
+                .await?;
+            tracing::info!(?new, "coordinators added");
             ApplicationStatus::Member
         }
         None => ApplicationStatus::Waiting,

@@ -208,3 +208,33 @@ async fn a_build_below_the_clusters_level_does_not_join() {
     assert!(!fit(0) && !fit(FEATURE_LEVEL - 1) && fit(FEATURE_LEVEL));
     cluster.stop().await;
 }
+
+#[tokio::test]
+async fn two_coordinators_are_added_together_or_not_at_all() {
+    let mut cluster = Cluster::start(1).await;
+    let leader = cluster.leader().await;
+    let (mut new, ids) = (Vec::new(), [NodeId(2), NodeId(3)]);
+    let free = std::net::TcpListener::bind("127.0.0.1:0")
+        .unwrap()
+        .local_addr()
+        .unwrap();
+    let (rpc, rest) = (free.to_string(), String::new());
+    cluster.set_address(ids[1], MemberAddr { rpc, rest });
+    for id in ids {
+        cluster.start_node(id).await.unwrap();
+        new.push((id, cluster.addr(id)));
+    }
+    let core = Arc::clone(&cluster.node(leader).core);
+    let voters = || core.raft_metrics().membership_config.voter_ids().count();
+    cluster.crash(ids[1]).await;
+    core.add_members(new.clone()).await.unwrap_err();
+    assert_eq!((voters(), core.record_of(ids[0])), (1, None));
+    cluster.restart(ids[1]).await.unwrap();
+    let deadline = tokio::time::Instant::now() + std::time::Duration::from_secs(30);
+    // The leader's connection to the restarted coordinator may still be waiting to dial again.
+    while let Err(error) = core.add_members(new.clone()).await {
+        assert!(tokio::time::Instant::now() < deadline, "{error}");
+        tokio::time::sleep(std::time::Duration::from_millis(50)).await;
+    }
+    wait_until("all three vote", || voters() == 3).await;
+}

@@ -124,7 +124,7 @@ async fn a_new_member_that_dies_is_named_soon() {
     let new = NodeId(2);
     add_one_that_dies(&mut cluster, leader, new).await;
     let core = &cluster.node(leader).core;
-    let error = core.promote(new.0).await.unwrap_err();
+    let error = core.promote(&[new.0]).await.unwrap_err();
     assert!(error.to_string().contains("has stopped responding"), "{error}");
     assert!(error.to_string().contains(&cluster.addr(new).rpc), "{error}");
     cluster.stop().await;

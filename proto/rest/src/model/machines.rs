@@ -18,7 +18,7 @@ pub struct MachinesOverview {
     pub members: Vec<MachineMember>,
     /// The RPC addresses of running coordinators that cannot be added yet.
     pub waiting: Vec<String>,
-    /// Whether a running coordinator is about to be added.
+    /// Whether a running coordinator is about to be added, or a voter responds but is not ready yet.
     pub is_growing: bool,
     /// The registered workers' resource ids, each with whether it is attached.
     pub workers: BTreeMap<String, bool>,
