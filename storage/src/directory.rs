@@ -46,6 +46,8 @@ pub fn create_dirs_durably(path: &Path) -> Result<()> {
     if path.is_dir() {
         return Ok(());
     }
+    // The parent of a bare name is empty.
+    let path = &Path::new(".").join(path);
     let parent = path.parent();
     if let Some(parent) = parent {
         create_dirs_durably(parent)?;

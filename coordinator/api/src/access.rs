@@ -96,7 +96,8 @@ pub(super) fn refusal<B>(request: &Request<B>) -> Option<Response> {
 pub(super) fn plain_text_refusal<B>(request: &Request<B>) -> Option<Response> {
     let tls = holdfast_runtime::security::tls(holdfast_runtime::security::Endpoint::Rest)?;
     let is_allowed = tls.accepts_plain_text() || matches!(request.uri().path(), "/health" | "/v1/health");
-    let reason = "this port requires TLS and a token: use https://, or for commands `holdfast connect` or HOLDFAST_TOKEN_FILE";
+    let reason =
+        "this port requires TLS and a token: use https:// and trust ca.pem, or use `holdfast connect`";
     (!is_allowed).then(|| ApiError::bad_request(reason.to_owned()).into_response())
 }
 

@@ -144,7 +144,8 @@ impl Drop for UnfinishedFile {
 /// Makes the entry of `path` in its directory durable.
 pub(crate) fn sync_parent(path: &Path) -> io::Result<()> {
     match path.parent() {
-        Some(parent) => File::open(parent)?.sync_all(),
+        // The parent of a bare name is empty.
+        Some(parent) => File::open(Path::new(".").join(parent))?.sync_all(),
         None => Ok(()),
     }
 }

@@ -245,3 +245,27 @@ fn wiped_coordinator_waits_and_one_command_replaces_it() {
         running.finish(cluster).map(drop)
     });
 }
+
+#[test]
+fn a_wrong_address_for_the_leader_in_a_list_of_peers_is_reported() {
+    with_cluster("wrong-peer", Options::relaxed().no_restart(), |cluster| {
+        cluster.kill_up_alone();
+        let (leader, follower) = (cluster.leader()?, cluster.followers()?.remove(0));
+        let right = leader.rpc.as_deref().context("the leader has no RPC address")?;
+        let wrong = format!("127.0.0.1:{}", free_port()?);
+        let mut line = cluster.command_line(&follower)?;
+        let list = peers(cluster)?.replace(right, &wrong);
+        line.args.push(format!("-Dhigh-availability.raft.peers={list}"));
+        cluster.kill_9(&follower)?;
+        cluster.start_by_hand(&line)?;
+        let expected = format!("has the address {wrong} for member {}", leader.number()?);
+        let own = follower
+            .rest
+            .as_deref()
+            .context("the follower has no REST address")?;
+        wait::until_true("the problem", SOON, || {
+            let problems = cluster.rest().call_at(own, &Call::get("/v1/problems"), SOON)?;
+            Ok(problems.text().contains(&expected))
+        })
+    });
+}

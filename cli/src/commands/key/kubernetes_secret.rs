@@ -100,7 +100,12 @@ fn complete(secret: &mut Value) -> Result<bool, CliError> {
     set_files(secret, &ring)?;
     // The user's own line ends stay, so that a tool that manages this file sees no drift.
     secret["data"][CLUSTER_KEY_FILE] = stored;
-    Ok(secret["data"] != before)
+    // Each signature of the authority differs, so its file alone is no change.
+    let mut compared = secret["data"].clone();
+    if let Some(former) = before.get(keys::AUTHORITY_FILE) {
+        compared[keys::AUTHORITY_FILE] = former.clone();
+    }
+    Ok(compared != before)
 }
 
 fn set_files(secret: &mut Value, ring: &KeyRing) -> Result<(), CliError> {

@@ -85,6 +85,12 @@ fn add(dir: &Path, token_file: Option<&Path>) -> Result<(), CliError> {
             "this machine needs the new {needed}; pass it with --token-file"
         ))
     })?);
+    let is_repeat = keys == present && keys.ids().len() > 1;
+    if keys.ids().len() == present.ids().len() && !is_repeat {
+        return Err(CliError::usage(
+            "the file has no new key; run `holdfast key add` on one machine, and copy its file after that",
+        ));
+    }
     keys::write(dir, &keys)?;
     print(&format!(
         "this machine accepts the keys {}\n",
@@ -145,7 +151,7 @@ async fn require_everywhere(client: &RestClient, id: &str) -> Result<(), CliErro
         if began.elapsed() > REPORT_WAIT {
             return Err(CliError::error(format!(
                 "nothing was changed, because these processes do not report the key {id}: {}. Run `holdfast key add \
-                 --token-file FILE` on their machines, or lock them out with --force",
+                 --token-file FILE` on their machines, start those that are down, or lock them out with --force",
                 behind.join(", ")
             )));
         }

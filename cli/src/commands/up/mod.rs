@@ -253,7 +253,7 @@ async fn first_failure(mut given_up: watch::Receiver<Vec<String>>) -> CliError {
 
 fn print_ready(dir: &Path, HealthyCluster { info, unhealthy }: &HealthyCluster) {
     let slots: u32 = info.workers.iter().map(|w| w.slots).sum();
-    let has_tls = connect::security_settings(dir).is_ok_and(|kept| kept.get(&options::SSL_REST) == Ok(true));
+    let has_tls = connect::credentials(dir).is_ok_and(|credentials| credentials.tls.is_some());
     let scheme = if has_tls { "https" } else { "http" };
     let rest: Vec<String> = info
         .coordinators

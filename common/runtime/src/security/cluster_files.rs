@@ -3,6 +3,7 @@
 //! A worker knows only its own settings, and may share its machine and its user with coordinators. So it also recognises their
 //! files by what lies beside them. All calls block.
 
+use super::keys::KeyRing;
 use holdfast_common::config::{Configuration, options};
 use holdfast_common::layout::{IDENTITY_FILE, IDENTITY_MAGIC, MARK_FILE, MARK_TEXT};
 use std::collections::HashMap;
@@ -26,6 +27,8 @@ const GENERATED_SECRETS: [&str; 10] = [
     "change.token",
 ];
 const GENERATED_AUTHORITY: &str = "internal-ca.pem";
+/// Far more than two keys with comments, in UTF-16.
+const KEY_FILE_BYTES_MAX: u64 = 8 << 10;
 
 /// The secret files that the settings of this process name, each with its key.
 static CONFIGURED: OnceLock<Vec<(&'static str, PathBuf)>> = OnceLock::new();
@@ -115,7 +118,10 @@ impl ClusterFiles {
     pub fn check(&mut self, path: &Path) -> Result<(), ClusterFileError> {
         let real = resolve(path);
         let found = match real.metadata() {
-            Ok(metadata) if !metadata.is_dir() => self.file(&real, &metadata),
+            Ok(metadata) if !metadata.is_dir() => {
+                let known = self.file(&real, &metadata);
+                known.or_else(|| has_key(&real, &metadata).then_some(ClusterFileKind::Generated))
+            }
             _ => self.directory(&real),
         };
         refuse(path, found)
@@ -135,9 +141,12 @@ impl ClusterFiles {
         }
         let name = path.file_name()?;
         let is_secret = GENERATED_SECRETS.iter().any(|secret| name == *secret);
-        // Users copy these to any place.
-        let is_key = path.extension().is_some_and(|end| end == "token" || end == "key")
-            && starts_with(path, super::keys::LINE_PREFIX.as_bytes());
+        // A listing opens only the files whose names suggest a key.
+        let is_key = [path.extension(), Some(name)]
+            .into_iter()
+            .flatten()
+            .any(|end| end == "token" || end == "key")
+            && has_key(path, metadata);
         match is_key || is_secret && path.with_file_name(GENERATED_AUTHORITY).exists() {
             true => Some(ClusterFileKind::Generated),
             false => self.directory(path.parent()?),
@@ -185,6 +194,11 @@ fn resolve(path: &Path) -> PathBuf {
     })
 }
 
+/// Whether a file has a key of any cluster, or a token that follows from one. Users copy these to any place.
+fn has_key(path: &Path, metadata: &Metadata) -> bool {
+    metadata.is_file() && (1..=KEY_FILE_BYTES_MAX).contains(&metadata.len()) && KeyRing::read(path).is_ok()
+}
+
 fn starts_with(path: &Path, start: &[u8]) -> bool {
     let mut found = vec![0; start.len()];
     // Opening a pipe would wait for a writer.
@@ -211,7 +225,11 @@ mod tests {
             ("tls/change.token", b""),
             ("tls/db-password", b""),
             ("own.keytab", b""),
-            ("data/join.token", b"holdfast-cluster-"),
+            (
+                "data/join.token",
+                b"\xef\xbb\xbf# prod\r\nholdfast-cluster-0123456789abcdef0123456789abcdef",
+            ),
+            ("data/token", b"holdfast-cluster-0123456789abcdef0123456789abcdef"),
             ("data/shop.token", b"of a database"),
             ("data/identity", b"a table's file with that name"),
             ("data/client.pem", b""),
@@ -238,6 +256,7 @@ mod tests {
             ("raft/../data/identity", None),
             ("data/client.pem", None),
             ("data/join.token", Some(ClusterFileKind::Generated)),
+            ("data/token", Some(ClusterFileKind::Generated)),
             ("data/shop.token", None),
             ("data/broken/output", None),
             ("storage/output", None),

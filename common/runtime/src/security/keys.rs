@@ -14,7 +14,7 @@ use ring::signature::{ECDSA_P256_SHA256_ASN1_SIGNING, EcdsaKeyPair};
 use std::path::Path;
 
 /// How every line of a key file begins.
-pub(super) const LINE_PREFIX: &str = "holdfast-";
+const LINE_PREFIX: &str = "holdfast-";
 const SECRET_BYTES: usize = 32;
 /// An uncompressed point of P-256.
 const PUBLIC_KEY_BYTES: usize = 65;

@@ -188,6 +188,12 @@ impl TlsContext {
         }
     }
 
+    /// Whether the peer has only gone away. With the cluster's key, a mismatch ends otherwise.
+    pub(crate) fn is_cut(&self, error: &io::Error) -> bool {
+        use io::ErrorKind::{BrokenPipe, ConnectionReset, UnexpectedEof};
+        self.is_issued && matches!(error.kind(), BrokenPipe | ConnectionReset | UnexpectedEof)
+    }
+
     fn falls_back_after(&self, error: &io::Error) -> bool {
         self.accepts_plain_text()
             && error.kind() != io::ErrorKind::TimedOut
@@ -229,7 +235,7 @@ impl TlsContext {
             .map_err(|_| io::Error::new(io::ErrorKind::TimedOut, "the TLS handshake timed out"))?
             .inspect_err(|error| {
                 self.note_if_expired(host, error);
-                if !self.falls_back_after(error) {
+                if !self.falls_back_after(error) && !self.is_cut(error) {
                     self.log_failed_handshake(host, error);
                 }
             })

@@ -149,7 +149,8 @@ fn identity(keys: &KeyRing, own: &OwnCertificate, now: UnixTime) -> Result<Optio
     let certificate = params.signed_by(&own_key, &Issuer::from_params(&newest, &signing_key))?;
     let mut chain = vec![certificate.der().clone()];
     newest.use_authority_key_identifier_extension = true;
-    for older in &keys.older {
+    // OpenSSL tries only the first, and clients most likely have the latest of the older keys.
+    for older in keys.older.iter().rev() {
         let issuer = Issuer::new(authority(older, kind), older.signing_key(kind)?);
         chain.push(newest.signed_by(&signing_key, &issuer)?.der().clone());
     }

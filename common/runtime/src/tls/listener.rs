@@ -113,7 +113,9 @@ async fn handshake(
             Ok(stream) => return Some(NetStream::Tls(Box::new(stream.into()))),
             Err((error, refused)) => {
                 tls.note_if_expired(&peer.ip().to_canonical().to_string(), &error);
-                tls.log_failed_handshake(&peer.to_string(), &error);
+                if !tls.is_cut(&error) {
+                    tls.log_failed_handshake(&peer.to_string(), &error);
+                }
                 tcp = refused;
             }
         }
