@@ -1,8 +1,9 @@
 //! What `init` and `join` check before they change anything: ports, the network in both directions, and snapshot storage.
 
-use super::contact::post;
+use super::contact::{CONTACT_PATIENCE, ClusterContact, post};
 use super::home::MachineHome;
 use super::network::{self, OwnAddress, machine_name};
+use super::progress::MACHINES_PATH;
 use super::services::{MachineProcess, is_running};
 use super::settings::MachineFile;
 use super::storage::StorageProbeObject;
@@ -10,13 +11,20 @@ use crate::error::CliError;
 use holdfast_common::config::address::{is_loopback, join};
 use holdfast_common::config::{ConfigOption, Configuration, options};
 use holdfast_common::location::Location;
+use holdfast_local::IoContext;
 use holdfast_rest::client::{AttemptOutcome, RestClient};
 use holdfast_rest::model::{MachineMember, MachinesOverview, NewcomerCheck, NewcomerFindings};
+use holdfast_runtime::security::Endpoint;
+use holdfast_runtime::security::keys::KeyRing;
+use holdfast_runtime::tls::{TlsContext, is_certificate_rejection};
 use std::net::TcpListener;
+use std::sync::Arc;
 use std::time::Duration;
 use tokio::net::TcpStream;
-use tokio::time::timeout;
+use tokio::time::{Instant, sleep, timeout};
 
+/// How long a machine that has just died may still count as responding.
+pub(super) const DEATH_PATIENCE: Duration = Duration::from_secs(5);
 const DIAL_TIMEOUT: Duration = Duration::from_secs(3);
 /// Longer than a coordinator waits for a port or for storage.
 const CHECK_TIMEOUT: Duration = Duration::from_secs(15);
@@ -76,22 +84,61 @@ pub(super) fn hold_ports(home: &MachineHome, file: &MachineFile) -> Result<Vec<H
     Ok(ports)
 }
 
-/// Checks that this machine and each of `members` reach each other and see the same snapshot storage.
-pub(super) async fn check_with_cluster(
-    home: &MachineHome,
-    file: &MachineFile,
-    client: &RestClient,
-    members: &[&MachineMember],
-) -> Result<(), CliError> {
-    let ports = hold_ports(home, file)?;
+/// The members that serve the cluster, apart from this machine's. This machine must reach the RPC port of each.
+async fn reach_members(
+    contact: &ClusterContact<'_>,
+    own_rpc: &str,
+    tls: Option<&TlsContext>,
+) -> Result<Vec<MachineMember>, CliError> {
+    let deadline = Instant::now() + DEATH_PATIENCE;
+    loop {
+        let is_last_try = Instant::now() > deadline;
+        let (_, cluster): (_, MachinesOverview) = contact.get(MACHINES_PATH, CONTACT_PATIENCE).await?;
+        let mut members = cluster.members;
+        members.retain(|member| !member.is_away && member.rpc != own_rpc);
+        match dial_all(&members, tls).await {
+            Ok(()) => return Ok(members),
+            Err(error) if is_last_try => return Err(error),
+            Err(_) => sleep(DEATH_PATIENCE / 10).await,
+        }
+    }
+}
+
+async fn dial_all(members: &[MachineMember], tls: Option<&TlsContext>) -> Result<(), CliError> {
     for member in members {
         let error = match timeout(DIAL_TIMEOUT, TcpStream::connect(&member.rpc)).await {
-            Ok(Ok(_)) => continue,
+            Ok(Ok(stream)) => {
+                let Some(tls) = tls else { continue };
+                match tls
+                    .connect_over(machine_name(&member.rpc), Box::new(stream))
+                    .await
+                {
+                    Err(error) if is_certificate_rejection(&error) => {
+                        return Err(untrusted_member(member, &error));
+                    }
+                    // A cluster that is being upgraded may still answer in plain text.
+                    _ => continue,
+                }
+            }
             Ok(Err(error)) => error.to_string(),
             Err(_) => "connection timed out".to_owned(),
         };
         return Err(unreachable_member(member, &member.rpc, &error));
     }
+    Ok(())
+}
+
+/// Checks that this machine and each member that is not away reach each other, and see the same snapshot storage.
+pub(super) async fn check_with_cluster(
+    home: &MachineHome,
+    file: &MachineFile,
+    contact: &ClusterContact<'_>,
+    keys: &KeyRing,
+) -> Result<(), CliError> {
+    let tls = internal_tls(file, keys)?;
+    let ports = hold_ports(home, file)?;
+    let client = contact.client;
+    let members = &reach_members(contact, &file.rpc()?, tls.as_deref()).await?;
     let config = file.settings();
     // A cluster that only serves ZooKeeper's clients has no snapshot storage.
     let Some(url) = config.get_optional(&options::CHECKPOINT_DIR)? else {
@@ -114,7 +161,7 @@ pub(super) async fn check_with_cluster(
 
 async fn ask_members(
     client: &RestClient,
-    members: &[&MachineMember],
+    members: &[MachineMember],
     ports: &[HeldPort],
     object: Option<&str>,
 ) -> Result<(), CliError> {
@@ -161,6 +208,24 @@ async fn ask_members(
         }
     }
     Ok(())
+}
+
+/// The TLS settings with which this machine's processes will dial a coordinator. The keys are not in their place yet.
+fn internal_tls(file: &MachineFile, keys: &KeyRing) -> Result<Option<Arc<TlsContext>>, CliError> {
+    let failed = || "failed to write a temporary file";
+    let key_file = tempfile::NamedTempFile::new().io_context(failed)?;
+    std::fs::write(&key_file, keys.text()).io_context(failed)?;
+    let mut config = file.settings();
+    config.set(options::KEY_FILE.info.key, &key_file.path().to_string_lossy())?;
+    Ok(TlsContext::if_enabled(Endpoint::Internal, &config)?)
+}
+
+fn untrusted_member(member: &MachineMember, error: &std::io::Error) -> CliError {
+    CliError::usage(format!(
+        "the TLS handshake with coordinator {} at {} failed ({error}). If the cluster has its own internal certificates, pass \
+         this machine's 'security.ssl.internal.*' settings with --config FILE",
+        member.id, member.rpc
+    ))
 }
 
 fn unreachable_member(member: &MachineMember, address: &str, error: &str) -> CliError {

@@ -90,12 +90,13 @@ pub async fn init(args: &InitArgs) -> Result<Exit, CliError> {
         remembered: &remembered::rest_addresses(&settings),
     };
     let is_restart = before.cluster_id.is_some();
-    if !is_restart || progress::after_restart(&home, &file, &contact).await?.is_some() {
-        let cluster = progress::wait(&home, &file, &contact).await?;
-        file.cluster_id = Some(cluster.cluster_id.clone());
-        home.write_settings(&file)?;
-        progress::report(&home, &file, &cluster);
+    if is_restart && progress::after_restart(&home, &file, &contact).await?.is_none() {
+        return Ok(Exit::Ok);
     }
+    let cluster = progress::wait(&home, &file, &contact).await?;
+    file.cluster_id = Some(cluster.cluster_id.clone());
+    home.write_settings(&file)?;
+    progress::report(&home, &file, &cluster);
     print(&format!(
         "\nTo add a machine, copy {} to it, and run there:\n\n    holdfast join {host} --token-file join.token\n\n\
          To use the cluster from elsewhere, copy {}, and run:\n\n    holdfast connect {host} --token-file admin.token\n",

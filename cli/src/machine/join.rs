@@ -1,14 +1,15 @@
 //! `join`: adds this machine to a cluster, or puts it in the place of a dead one.
 
+use super::checks::{self, DEATH_PATIENCE};
 use super::contact::{
     CONTACT_PATIENCE, ClusterContact, ContactError, credentials, keys_in_force, post, read_token,
 };
 use super::home::{self, MachineHome};
 use super::network::{self, OwnAddress, machine_name, typed};
 use super::progress::{self, MACHINES_PATH, START_TIMEOUT};
+use super::remembered;
 use super::services::{self, MachineProcess};
 use super::settings::{MachineFile, MachineRole};
-use super::{checks, remembered};
 use crate::args::JoinArgs;
 use crate::error::CliError;
 use crate::output::console::print;
@@ -23,15 +24,15 @@ use std::path::Path;
 use std::time::Duration;
 use tokio::time::{Instant, sleep};
 
-/// How long a machine that has just died may still count as responding.
-const DEATH_PATIENCE: Duration = Duration::from_secs(5);
-
 /// A `join`, with what it has found on this machine.
 struct MachineJoin<'a> {
     args: &'a JoinArgs,
     home: MachineHome,
     before: MachineFile,
     given: Configuration,
+    /// The keys of `--token-file`.
+    copy: KeyRing,
+    /// Those, and the keys of the same kind that this machine has joined with.
     token: KeyRing,
     local_keys: Option<KeyRing>,
     /// Whether its coordinator had been a member before the cluster was asked.
@@ -45,11 +46,19 @@ struct MachineJoin<'a> {
 pub async fn join(args: &JoinArgs) -> Result<Exit, CliError> {
     let home = MachineHome::select(args.machine.dir.as_deref())?;
     let before = MachineFile::read(&home)?;
+    let local_keys = home.keys()?;
+    // A machine that has joined has its own keys. The copy may be deleted, or older than a rotation.
+    let own = local_keys.as_ref().filter(|_| before.is_set_up());
+    let copy = match own {
+        Some(own) if !args.token_file.exists() => own.clone(),
+        _ => read_token(&args.token_file)?,
+    };
     let join = MachineJoin {
         args,
         given: before.given(&home, &args.machine)?,
-        token: read_token(&args.token_file)?,
-        local_keys: home.keys()?,
+        token: own.map_or_else(|| copy.clone(), |own| own.merged(&copy)),
+        copy,
+        local_keys,
         was_member: KnownMembers::read(&before.coordinator_dir(&home)).is_some(),
         home,
         before,
@@ -81,6 +90,10 @@ impl MachineJoin<'_> {
         let base = self.before.completed(home, &address, &inherited, &self.given)?;
         let keys = keys_in_force(self.local_keys.as_ref(), &self.token, &cluster.key_ids)
             .ok_or(ContactError::WrongSecret(endpoint.clone()))?;
+        if self.copy.only(&cluster.key_ids).is_none() {
+            let file = self.args.token_file.display();
+            notify!("note: {file} has no current key of this cluster; this machine uses its own keys");
+        }
         let mut endpoints = vec![endpoint];
         endpoints.extend(cluster.members.iter().map(|member| member.rest.clone()));
         let client = RestClient::new(endpoints.clone(), credentials(&keys, &base.settings())?);
@@ -91,29 +104,19 @@ impl MachineJoin<'_> {
         };
 
         let replaced = self.replaced(&contact, &base, cluster).await?;
-        let mut enrolment = self.enrol(&client, &base, replaced, true).await?;
-        let mut checked = None;
-        // A concurrent join may free or take a place while this one checks.
-        for dry_run in [true, false] {
-            if !dry_run {
-                enrolment = self.enrol(&client, &base, replaced, false).await?;
-            }
-            let file = self.planned(&base, &enrolment, replaced)?;
-            let needs_ports = Some(file.coordinator().is_some());
-            if checked < needs_ports {
-                let rpc = file.rpc()?;
-                let others = enrolment.cluster.members.iter();
-                let others: Vec<_> = others
-                    .filter(|member| !member.is_away && member.rpc != rpc)
-                    .collect();
-                checks::check_with_cluster(home, &file, &client, &others).await?;
-                checked = needs_ports;
-            }
-        }
+        let preview = self.enrol(&client, &base, replaced, true).await?;
+        let checked = self.planned(&base, &preview, replaced)?;
+        self.check(&contact, &checked, &keys).await?;
+        let enrolment = self.enrol(&client, &base, replaced, false).await?;
         let file = self.planned(&base, &enrolment, replaced)?;
+        // A place may have become free during the checks.
+        if file.coordinator().is_some() && checked.coordinator().is_none() {
+            self.check(&contact, &file, &keys).await?;
+        }
 
         let _lock = home.lock(&self.before)?;
-        if services::is_running(home, MachineProcess::Worker) {
+        let has_worker = services::is_running(home, MachineProcess::Worker);
+        if has_worker {
             progress::note_changes(&self.before, &self.given);
         }
         if !self.before.is_set_up() {
@@ -124,7 +127,13 @@ impl MachineJoin<'_> {
         self.drop_obsolete_coordinator(&contact, &file, &enrolment.cluster)
             .await?;
         remembered::remember_members(&file.settings(), &enrolment.cluster.members);
-        services::apply(home, &file).await?;
+        home.write_settings(&file)?;
+        // A worker that the cluster does not know may look for it at dead addresses. It runs no task of the cluster.
+        let worker = file.settings().get(&options::TM_RESOURCE_ID)?;
+        if has_worker && !enrolment.cluster.workers.contains_key(&worker) {
+            services::restart_worker(home).await?;
+        }
+        services::start(home, &file).await?;
         if let Some(id) = replaced {
             let path = format!("/v1/members/{id}/replace?rpc={}", encode(&file.rpc()?));
             let request = RestRequest::new(Method::POST, path, Idempotency::Idempotent).long(START_TIMEOUT);
@@ -155,6 +164,23 @@ impl MachineJoin<'_> {
             ));
         }
         Ok(Exit::Ok)
+    }
+
+    /// A machine that keeps its role and its settings has passed the checks before, and starts even during an outage.
+    async fn check(
+        &self,
+        contact: &ClusterContact<'_>,
+        file: &MachineFile,
+        keys: &KeyRing,
+    ) -> Result<(), CliError> {
+        let before = self.before.settings();
+        let mut changed = before.clone();
+        changed.merge(&self.given);
+        let keeps_role = self.before.coordinator() == file.coordinator() && self.before.host() == file.host();
+        match keeps_role && changed == before {
+            true => checks::hold_ports(&self.home, file).map(drop),
+            false => checks::check_with_cluster(&self.home, file, contact, keys).await,
+        }
     }
 
     fn check_token(&self) -> Result<(), CliError> {

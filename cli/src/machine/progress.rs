@@ -34,7 +34,7 @@ fn missing(cluster: &MachinesOverview, file: &MachineFile) -> Result<Option<Stri
         match cluster.members.iter().find(|member| member.id == id) {
             Some(member) if member.rpc != rpc => {
                 return Err(CliError::error(format!(
-                    "{} has become coordinator {id} meanwhile; repeat the command to get another id",
+                    "coordinator {id} is on {} now: run `holdfast join` on this machine to give it a new role",
                     machine_name(&member.rpc)
                 )));
             }
@@ -102,7 +102,10 @@ pub(super) async fn after_restart(
     if file.coordinator().is_none() || !responds(contact.client, &own_rest(file)?).await {
         return Err(CliError::from(error).context("this machine's processes run and keep trying"));
     }
-    print("this machine's processes run, and wait for a leader: start the cluster's other machines\n");
+    print(
+        "this machine's processes run, and wait for a leader: start the cluster's other machines\n\
+         if this machine was replaced, run `holdfast join` here instead, with the address of a running one\n",
+    );
     Ok(None)
 }
 
@@ -139,7 +142,7 @@ pub(super) fn report(home: &MachineHome, file: &MachineFile, cluster: &MachinesO
     ));
     if let MachineHome::Directory(dir) = home {
         print(&format!(
-            "`holdfast down --dir {}` stops this machine; repeat this command to start it, also after a reboot\n",
+            "`holdfast down --dir {}` stops this machine; repeat this command to start it, also after a reboot. It needs no copied token then\n",
             dir.display()
         ));
     }

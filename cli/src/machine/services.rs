@@ -6,7 +6,7 @@ use crate::error::CliError;
 use crate::setup::config::load_file;
 use holdfast_common::config::options;
 use holdfast_local::exit::Exit;
-use holdfast_local::files::{SupervisorFile, read_json, supervisor_path};
+use holdfast_local::files::{ProcessIdentity, SupervisorFile, read_json, supervisor_path};
 use holdfast_local::lock::{self, DirectoryLock};
 use holdfast_local::supervisor::SupervisorHandle;
 use holdfast_local::{IoContext, launcher, logs, machine, pids};
@@ -17,6 +17,7 @@ use std::time::Duration;
 use tokio::signal::unix::{SignalKind, signal};
 use tokio::time::{Instant, sleep};
 
+const WORKER_STOP_TIMEOUT: Duration = Duration::from_secs(5);
 const POLL_INTERVAL: Duration = Duration::from_millis(20);
 /// Longer than the supervisor waits for a process to stop.
 const SUPERVISOR_TIMEOUT: Duration = Duration::from_secs(30);
@@ -74,11 +75,30 @@ fn supervisor_file(dir: &Path) -> SupervisorFile {
 pub(super) fn is_running(home: &MachineHome, process: MachineProcess) -> bool {
     match home {
         MachineHome::Package => process.unit_state() == "active",
+        MachineHome::Directory(dir) => !instances(dir, process).is_empty(),
+    }
+}
+
+/// Includes a process whose supervisor was killed before it could record it.
+fn instances(dir: &Path, process: MachineProcess) -> Vec<ProcessIdentity> {
+    let mut found = supervisor_file(dir).children;
+    found.extend(pids::configured_in(&dir.join("conf")));
+    found.retain(|(role, identity)| role == process.role() && pids::alive(*identity));
+    found.into_iter().map(|(_, identity)| identity).collect()
+}
+
+/// Makes a running worker read its settings again. The supervisor starts it after its exit.
+pub(super) async fn restart_worker(home: &MachineHome) -> Result<(), CliError> {
+    match home {
+        MachineHome::Package => {
+            let unit = MachineProcess::Worker.unit();
+            systemctl(&["try-restart", &unit]).io_context(|| "failed to run systemctl")?;
+        }
         MachineHome::Directory(dir) => {
-            let mut children = supervisor_file(dir).children.into_iter();
-            children.any(|(role, identity)| role == process.role() && pids::alive(identity))
+            pids::stop(&instances(dir, MachineProcess::Worker), WORKER_STOP_TIMEOUT).await
         }
     }
+    Ok(())
 }
 
 /// Writes the settings, and makes the processes match them.
@@ -145,6 +165,13 @@ pub(super) fn failure(home: &MachineHome, file: &MachineFile) -> Option<String> 
         ));
     };
     let recorded = supervisor_file(dir);
+    let listed = holdfast_local::files::processes(dir).unwrap_or_default();
+    // The supervisor drops a removed coordinator from its list.
+    if let (Some(id), [_worker]) = (file.coordinator(), listed.as_slice()) {
+        return Some(format!(
+            "coordinator {id} was removed or replaced: run `holdfast join` here, with the address of a running machine"
+        ));
+    }
     let has_ended = || format!("this machine's processes were stopped; {}", where_logs_are(home));
     recorded
         .given_up
