@@ -131,8 +131,11 @@ pub fn shared_by_all(base: &Configuration) -> Result<Configuration> {
         options::TM_BIND_HOST.info.key,
         options::ZOOKEEPER_BIND_ADDRESS.info.key,
     ];
+    // With the settings of a joined machine, the workers would dial that machine's cluster and overwrite its list of members.
+    let of_machine = [options::RAFT_MEMBERS_FILE.info.key, options::RAFT_VOTERS.info.key];
     let kept = base
         .iter()
+        .filter(|(key, _)| !of_machine.contains(key))
         .filter(|(key, value)| !ports.contains(key) && (!hosts.contains(key) || is_unspecified(value)));
     Ok(Configuration::from_pairs(kept)?)
 }
