@@ -39,8 +39,10 @@ slice() {
 
 # From release 0.5.0, with its own chart.
 upgrade() {
-    local commit=2c6ca23 released="$tools/released"
-    tests/released/binary $commit "$released" && $cluster load-image -t holdfast:0.5.0 "$released/holdfast-$commit/holdfast" &&
+    local commit=2c6ca23 released="$tools/released" name=holdfast:0.5.0 image
+    tests/released/binary $commit "$released" &&
+        image=$(deploy/package --only image --runners none --image $name --out "$results" "$released/holdfast-$commit/holdfast") &&
+        $cluster load-image -t $name "$image" &&
         git archive $commit deploy/helm/holdfast | tar -x -C "$results" &&
         RELEASED_CHART="$results/deploy/helm/holdfast" with_deployment_tools deploy/helm/test --upgrade
 }
