@@ -6,6 +6,9 @@ use holdfast_dataflow::options::Options;
 use holdfast_storage::{ObjectLocation, StorageError, StoreSettings};
 use std::path::PathBuf;
 
+/// The folder in which `holdfast-yarn` keeps the cluster key and the keytab, and HDFS's way to any file by its number.
+const DENIED_FOLDERS: [&str; 2] = [".holdfast", ".inodes"];
+
 /// Where a table's files are.
 pub(super) enum TablePath {
     Local(PathBuf),
@@ -15,6 +18,12 @@ pub(super) enum TablePath {
 impl TablePath {
     /// A relative path begins at the process's working directory.
     pub(super) fn parse(options: &Options<'_>, text: &str) -> Result<Self, ConnectorError> {
+        // Listings skip hidden folders, so only the table's own path can lead there.
+        let mut folders = text.trim().split('/');
+        if let Some(folder) = folders.find(|folder| DENIED_FOLDERS.contains(folder)) {
+            let reason = format!("cannot be used: access denied, '{folder}' can lead to a cluster's keys");
+            return Err(options.invalid("path", &reason));
+        }
         match Location::parse(text) {
             Ok(location) if location.kind() != StoreKind::Local => return Ok(Self::Remote(location)),
             Ok(_) | Err(LocationError::Relative(_)) => {}
