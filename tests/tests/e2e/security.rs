@@ -299,10 +299,13 @@ fn each_port_admits_only_a_good_certificate_even_among_a_thousand_handshakes() -
         let mut plain = dial(&address)?;
         plain.write_all(request.as_bytes())?;
         let answer = std::io::read_to_string(plain)?;
-        ensure!(
-            answer.is_empty() || answer.contains("use https://"),
-            "{address}: {answer}"
-        );
+        // An internal port ends with HTTP/2's error code INADEQUATE_SECURITY.
+        let refusal = if door == "rest" {
+            "use https://"
+        } else {
+            "\0\0\0\x0c"
+        };
+        ensure!(answer.contains(refusal), "{address}: {answer:?}");
     }
     wait_exact(&secure.submit("meanwhile", 1)?)?;
     let follower = format!("https://{}", secure.address("rest", false)?);
