@@ -10,6 +10,7 @@
 #high-availability.raft.peers: 1@10.0.0.1:6123,2@10.0.0.2:6123,3@10.0.0.3:6123
 #execution.checkpointing.dir: s3://my-bucket/holdfast
 #security.key-file: /etc/holdfast/keys/join.token
+#taskmanager.numberOfTaskSlots: 2
 # Run `holdfast key create keys` once, and copy keys/join.token to every machine. Then run there:
 #     install -D -g holdfast -m 640 join.token /etc/holdfast/keys/join.token
 #     systemctl enable --now holdfast-coordinator holdfast-worker
@@ -18,6 +19,5 @@
 
 # To run user-defined functions, set user-code.mode on every machine, and install Java or PyFlink on the workers.
 
-taskmanager.numberOfTaskSlots: 2
 high-availability.storageDir: /var/lib/holdfast/coordinator
 io.tmp.dirs: /var/lib/holdfast/tmp
