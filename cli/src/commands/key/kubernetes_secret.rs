@@ -100,12 +100,13 @@ fn complete(secret: &mut Value) -> Result<bool, CliError> {
     set_files(secret, &ring)?;
     // The user's own line ends stay, so that a tool that manages this file sees no drift.
     secret["data"][CLUSTER_KEY_FILE] = stored;
-    // Each signature of the authority differs, so its file alone is no change.
-    let mut compared = secret["data"].clone();
-    if let Some(former) = before.get(keys::AUTHORITY_FILE) {
-        compared[keys::AUTHORITY_FILE] = former.clone();
+    // Each signature of the authority differs, so its file stays while the keys are the same.
+    let derived = KeyKind::Worker.file_name();
+    let has_same_keys = before[derived] == secret["data"][derived];
+    if let Some(former) = before.get(keys::AUTHORITY_FILE).filter(|_| has_same_keys) {
+        secret["data"][keys::AUTHORITY_FILE] = former.clone();
     }
-    Ok(compared != before)
+    Ok(secret["data"] != before)
 }
 
 fn set_files(secret: &mut Value, ring: &KeyRing) -> Result<(), CliError> {
