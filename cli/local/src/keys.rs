@@ -78,7 +78,7 @@ pub fn write(dir: &Path, keys: &KeyRing) -> Result<()> {
     write_locked(dir, &lock(dir)?, keys)
 }
 
-/// As [`write`], with the directory's keys, or a new cluster key if it has none.
+/// As [`write()`], with the directory's keys, or a new cluster key if it has none.
 ///
 /// # Errors
 /// If a file cannot be read or written.

@@ -1,7 +1,7 @@
 //! Whether this process serves strangers, and the end of plain text after an upgrade from release 0.5.0.
 //!
 //! A cluster of that release may have open ports until it has feature level 6. Its processes that have a key accept plain text
-//! too. A coordinator knows such a cluster by a data directory without [`CLOSED_FILE`], and a worker from its leader.
+//! too. A coordinator knows such a cluster by a data directory without the file `closed`, and a worker from its leader.
 
 use super::{Endpoint, key_ring, tls};
 use holdfast_common::layout::IDENTITY_FILE;
