@@ -14,6 +14,8 @@ from typing import Any
 
 # Seconds for the jobs of one archive. A quiet machine needs a quarter of that.
 TIMEOUT = 360
+# Seconds. The shortest generator of an archive runs for 30.
+KILL_DELAY_MAX = 15
 ENDED = ("FINISHED", "FAILED", "CANCELED", "unknown")
 
 # Job ids by name.
@@ -146,29 +148,55 @@ def manifests() -> set[str]:
     return {path.resolve().as_uri() for path in Path("data/checkpoints").rglob("manifest")}
 
 
+def await_checkpoints(jobs: Jobs, has_new: Callable[[str], bool]) -> Jobs:
+    """The jobs that have a new checkpoint, when all have one or `KILL_DELAY_MAX` after the first has."""
+    ready: dict[str, str] = {}
+
+    def poll() -> int:
+        for name, job in jobs.items():
+            if name not in ready and (has_new(job) or state(job) in ENDED):
+                ready[name] = job
+        return len(ready)
+
+    if not wait(time.monotonic() + TIMEOUT, poll):
+        sys.exit(f"FAILED: no new checkpoint: {'; '.join(describe(name, job) for name, job in jobs.items())}")
+    wait(time.monotonic() + KILL_DELAY_MAX, lambda: poll() == len(jobs))
+    wait_for_all(ready, "new checkpoint", has_new)
+    return ready
+
+
 def kill_and_restore(binary: str, jobs: Jobs, stored: set[str], while_down: Callable[[], None]) -> None:
-    """Kills the cluster once each job has a checkpoint that is not among the `stored` manifests, and checks that each job
-    restores such a one. At the newest feature level, its manifest must name the binary's version."""
+    """Kills each job once it has a checkpoint that is not among the `stored` manifests, and checks that it restores such a one.
+    At the newest feature level, its manifest must name the binary's version. `while_down` runs after the last kill.
+
+    A generator ends by the clock, so its job cannot wait for a slow one. The cluster is killed again for the slow jobs."""
 
     def is_new(manifest: str | None) -> bool:
         """Attempt 0 has a copy of the manifest that a job was submitted or recovered with."""
         return manifest is not None and manifest not in stored and not manifest.endswith("/a0/manifest")
 
-    wait_for_all(jobs, "new checkpoint", lambda job: is_new(latest(job, "completed").get("external_path")))
-    view = ask("/cluster")
-    newest = {job: latest(job, "completed") for job in jobs.values()}
-    states = {job["jid"]: job["state"] for job in ask("/jobs/overview")["jobs"]}
-    kill()
-    for name, job in jobs.items():
-        if states[job] in ENDED or newest[job]["is_final"]:
-            sys.exit(f"FAILED: job {name} has ended before the kill; is the machine too busy?")
-    if view["feature_level"] == view["supported_feature_level"]:
-        version = view["version"].encode()
-        for path in filter(is_new, manifests()):
-            # Field 11 of the manifest. The file is empty if the kill has interrupted its write.
-            manifest = Path(path.removeprefix("file://")).read_bytes()
-            if manifest and bytes([11 << 3 | 2, len(version)]) + version not in manifest:
-                sys.exit(f"FAILED: {path} does not name version {view['version']}")
-    while_down()
-    run(binary, "up", "--detach")
-    wait_for_all(jobs, "restore of the new checkpoint", lambda job: latest(job, "restored")["id"] >= newest[job]["id"])
+    def kill_once(waiting: Jobs) -> Jobs:
+        """Returns the jobs that had no new checkpoint yet."""
+        ready = await_checkpoints(waiting, lambda job: is_new(latest(job, "completed").get("external_path")))
+        view = ask("/cluster")
+        newest = {job: latest(job, "completed") for job in ready.values()}
+        states = {job["jid"]: job["state"] for job in ask("/jobs/overview")["jobs"]}
+        kill()
+        for name, job in ready.items():
+            if states[job] in ENDED or newest[job]["is_final"]:
+                sys.exit(f"FAILED: job {name} has ended before the kill")
+        if view["feature_level"] == view["supported_feature_level"]:
+            version = view["version"].encode()
+            for path in filter(is_new, manifests()):
+                # Field 11 of the manifest. The file is empty if the kill has interrupted its write.
+                manifest = Path(path.removeprefix("file://")).read_bytes()
+                if manifest and bytes([11 << 3 | 2, len(version)]) + version not in manifest:
+                    sys.exit(f"FAILED: {path} does not name version {view['version']}")
+        if ready == waiting:
+            while_down()
+        run(binary, "up", "--detach")
+        wait_for_all(ready, "restore of the new checkpoint", lambda job: latest(job, "restored")["id"] >= newest[job]["id"])
+        return {name: job for name, job in waiting.items() if name not in ready}
+
+    while jobs:
+        jobs = kill_once(jobs)
