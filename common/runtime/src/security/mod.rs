@@ -6,6 +6,8 @@ pub mod cluster_files;
 pub mod exposure;
 pub mod keys;
 pub mod local_users;
+#[cfg(test)]
+mod renewal_tests;
 mod tokens;
 
 pub use tokens::{TokenHolder, TokenRole, Tokens, read_tokens};
@@ -19,7 +21,7 @@ use holdfast_common::config::{ConfigError, Configuration, options, validation};
 use holdfast_common::limits::CERTIFICATE_EXPIRY_WARNING;
 use keys::{KeyError, KeyKind, KeyRing};
 use parking_lot::Mutex;
-use rustls::pki_types::ServerName;
+use rustls::pki_types::{ServerName, UnixTime};
 use std::fs::Permissions;
 use std::net::SocketAddr;
 use std::os::unix::fs::{MetadataExt as _, PermissionsExt as _};
@@ -248,6 +250,15 @@ impl Security {
         local_users::install(config)?;
         cluster_files::install(config);
         exposure::set_insecure(config.get(&options::INSECURE)?);
+        if let Some(loaded) = Self::load(config, for_clients)? {
+            let installed = INSTALLED.get_or_init(|| loaded);
+            installed.runtime.spawn(installed.watch(clock));
+        }
+        Ok(())
+    }
+
+    /// `None` if the process has neither TLS nor tokens.
+    fn load(config: &Configuration, for_clients: &[Endpoint]) -> Result<Option<Self>, SecurityError> {
         let kind = match for_clients {
             [] => KeyKind::Worker,
             _ => KeyKind::Cluster,
@@ -275,7 +286,7 @@ impl Security {
             contexts.extend(TlsContext::of_process(Endpoint::ZooKeeper, config, None)?);
         }
         if contexts.is_empty() && tokens.is_none() {
-            return Ok(());
+            return Ok(None);
         }
         let runtime = tokio::runtime::Builder::new_multi_thread()
             .worker_threads(1)
@@ -283,7 +294,7 @@ impl Security {
             .enable_all()
             .build()
             .map_err(SecurityError::Runtime)?;
-        let installed = INSTALLED.get_or_init(|| Self {
+        Ok(Some(Self {
             contexts,
             tokens,
             key_file: path.zip(keys).map(|(path, keys)| ProcessKeyFile {
@@ -292,9 +303,7 @@ impl Security {
                 current: Mutex::new(keys),
             }),
             runtime,
-        });
-        installed.runtime.spawn(installed.watch(clock));
-        Ok(())
+        }))
     }
 
     async fn watch(&'static self, clock: SharedClock) {
@@ -317,8 +326,9 @@ impl Security {
     /// Takes the files that have changed. Returns what an operator must see to.
     fn reload(&self, now_ms: u64) -> Vec<String> {
         let key_change = self.key_file.as_ref().map_or(Ok(false), ProcessKeyFile::reload);
-        let keys = key_ring();
-        let mut outcomes = Vec::from_iter(self.contexts.iter().map(|tls| tls.reload(keys.as_ref())));
+        let keys = self.key_file.as_ref().map(|file| file.current.lock().clone());
+        let now = UnixTime::since_unix_epoch(Duration::from_millis(now_ms));
+        let mut outcomes = Vec::from_iter(self.contexts.iter().map(|tls| tls.reload(keys.as_ref(), now)));
         outcomes.extend(self.tokens.iter().map(Tokens::reload));
         if let (Ok(true), Some(keys)) = (&key_change, &keys) {
             self.tokens.iter().for_each(|tokens| tokens.derive_from(keys));

@@ -123,12 +123,13 @@ impl TlsContext {
             .transpose()
     }
 
-    /// Compares contents: Kubernetes renews a Secret by swapping links.
-    pub(crate) fn reload(&self, keys: Option<&KeyRing>) -> Result<(), SecurityError> {
+    /// Renews an issued certificate that is old at `now`. Compares the files' contents: Kubernetes renews a Secret by swapping
+    /// links.
+    pub(crate) fn reload(&self, keys: Option<&KeyRing>, now: UnixTime) -> Result<(), SecurityError> {
         let read = || StoreFiles::read(&self.config, self.endpoint);
         let stores = (!self.is_issued).then(read).transpose()?;
         let issued = self.loaded.lock().issued.clone();
-        let renew = |(issued, keys): (&IssuedTls, _)| issued.renewed(keys, UnixTime::now());
+        let renew = |(issued, keys): (&IssuedTls, _)| issued.renewed(keys, now);
         let renewed = issued.as_ref().zip(keys).map(renew).transpose()?.flatten();
         if renewed.is_some() || self.loaded.lock().stores != stores {
             let issued = renewed.or(issued);
