@@ -19,8 +19,11 @@ use futures::stream::FuturesUnordered;
 use holdfast_common::clock::SharedRandom;
 use holdfast_common::config::{Configuration, validation};
 use holdfast_common::features::FEATURE_LEVEL;
+use holdfast_common::limits::RPC_DEADLINE;
 use holdfast_machine::AppliedBatch;
 use holdfast_proto::zookeeper as pb;
+use holdfast_runtime::security::{self, Endpoint};
+use holdfast_runtime::tls::requires_tls;
 use holdfast_tree::{DataTree, TreeLoadError, TreeLoader};
 use parking_lot::Mutex;
 use pb::from_leader::Body;
@@ -111,6 +114,22 @@ async fn other_leader(server: &SharedServer, others: impl Fn() -> Vec<String>, h
     }
 }
 
+/// Why a coordinator has refused the gateway. A port that requires TLS sends only an error code of HTTP/2.
+async fn refusal(address: &str, status: &tonic::Status) -> ZooKeeperError {
+    let needs_tls = security::tls(Endpoint::Internal).is_none()
+        && matches!(
+            tokio::time::timeout(RPC_DEADLINE, requires_tls(address)).await,
+            Ok(Ok(true))
+        );
+    ZooKeeperError::Refused(match needs_tls {
+        true => format!(
+            "the coordinator at {address} requires TLS, but this gateway has no cluster key: set 'security.key-file' to the \
+             cluster's join.token, or 'security.ssl.internal.*' if the cluster has its own certificates"
+        ),
+        false => status.message().to_owned(),
+    })
+}
+
 struct GatewayUplink {
     server: Arc<SharedServer>,
     /// Without a subscription.
@@ -196,7 +215,7 @@ impl GatewayUplink {
                         && self.tree.is_none()
                         && self.coordinators.lock().is_configured(&address) =>
                 {
-                    return Err(ZooKeeperError::Refused(status.message().to_owned()));
+                    return Err(refusal(&address, status).await);
                 }
                 AttachError::NotLeader {
                     leader_rpc: Some(leader),
