@@ -21,7 +21,7 @@ use holdfast_coordinator::CoordinatorError;
 use holdfast_local::exit::Exit;
 use holdfast_local::random::SystemRandom;
 use holdfast_raft::StartError;
-use holdfast_runtime::security::{Endpoint, Security};
+use holdfast_runtime::security::{Endpoint, Security, cluster_files};
 use holdfast_zookeeper::ZooKeeperError;
 use key_rotation::KeyRotation;
 use std::net::ToSocketAddrs;
@@ -58,6 +58,7 @@ pub fn coordinator(args: &CoordinatorArgs) -> Result<Exit, CliError> {
         ));
         holdfast_raft::delay_syncs_by(file.clone());
     }
+    cluster_files::protect_config_file(args.process.config.as_deref());
     let keys = KeyRotation::of(&args.process)?;
     run(ServerRole::Coordinator, &loaded, &warnings, keys)
 }
@@ -68,6 +69,7 @@ pub fn coordinator(args: &CoordinatorArgs) -> Result<Exit, CliError> {
 /// See [`crate::exit`].
 pub fn worker(args: &ProcessArgs) -> Result<Exit, CliError> {
     let loaded = config::load(args.config.as_deref(), &args.define)?;
+    cluster_files::protect_config_file(args.config.as_deref());
     run(ServerRole::Worker, &loaded, &[], KeyRotation::of(args)?)
 }
 

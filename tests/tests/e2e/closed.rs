@@ -6,7 +6,11 @@ use std::io::{Read, Write};
 use std::net::TcpStream;
 use std::os::unix::fs::{MetadataExt, symlink};
 use std::path::{Path, PathBuf};
+use std::process::Command;
+use test_kit::binary;
 use test_kit::cluster::{Options, with_cluster};
+use test_kit::daemon::Daemon;
+use test_kit::ports::free_port;
 use test_kit::script::csv_table;
 use test_kit::wait::{self, LATER, SOON};
 
@@ -156,4 +160,48 @@ fn a_job_neither_reads_nor_writes_the_raft_directory() {
         ensure!(!raft.join("new").exists());
         Ok(())
     });
+}
+
+#[test]
+fn a_job_cannot_read_the_worker_s_configuration_file() {
+    with_cluster("config-file", Options::sized(1, 1).slots(4), |cluster| {
+        let input = cluster.home().join("input");
+        std::fs::create_dir(&input)?;
+        symlink(cluster.dir().join("conf/worker-1.yaml"), input.join("a.csv"))?;
+        let tables =
+            csv_table("t", "line STRING", &input) + &csv_table("o", "line STRING", &cluster.out("o"));
+        let job = cluster.submit(&format!("{tables}INSERT INTO o SELECT * FROM t;"))?;
+        wait::until_true("a refusal of the configuration file", LATER, || {
+            let errors = cluster.exceptions(&job)?.to_string();
+            Ok(errors.contains("is the file of '--config'"))
+        })?;
+        cluster.cancel(&job)?;
+        Ok(())
+    });
+}
+
+#[test]
+fn a_zookeeper_gateway_without_the_key_names_the_setting() -> Result<()> {
+    let dir = tempfile::tempdir()?;
+    let (rpc_port, rest_port, client_port) = (free_port()?, free_port()?, free_port()?);
+    let command = |line: &str| {
+        let mut command = Command::new(binary::holdfast()?);
+        command.current_dir(&dir).args(line.split_whitespace());
+        anyhow::Ok(command)
+    };
+    let run = |line: &str| binary::run_command(command(line)?, line.to_owned(), LATER);
+    run("key create keys")?.expect_code(0)?;
+    let peers = format!("-Dhigh-availability.raft.peers=1@127.0.0.1:{rpc_port}");
+    let mut coordinator = command(&format!(
+        "coordinator {peers} -Dhigh-availability.raft.id=1 -Drest.port={rest_port} -Dsecurity.key-file=keys/join.token"
+    ))?;
+    coordinator.arg(format!(
+        "-Dexecution.checkpointing.dir={}/snapshots",
+        dir.path().display()
+    ));
+    let mut coordinator = Daemon::start(coordinator, dir.path().join("coordinator.log"))?;
+    coordinator.wait_listening(rpc_port)?;
+    let said = run(&format!("zookeeper gateway {peers} --port {client_port}"))?.expect_code(3)?;
+    said.expect_text("requires TLS, but this gateway has no cluster key")?;
+    said.expect_text("security.key-file")
 }

@@ -1,4 +1,5 @@
-//! Keeps jobs from the files that control the cluster: Raft logs, snapshot storage with its backups, keys, tokens and keytabs.
+//! Keeps jobs from the files that control the cluster: Raft logs, snapshot storage with its backups, settings, keys, tokens and
+//! keytabs.
 //!
 //! A worker knows only its own settings, and may share its machine and its user with coordinators. So it also recognises their
 //! files by what lies beside them. All calls block.
@@ -29,12 +30,25 @@ const GENERATED_SECRETS: [&str; 10] = [
 const GENERATED_AUTHORITY: &str = "internal-ca.pem";
 /// Far more than two keys with comments, in UTF-16.
 const KEY_FILE_BYTES_MAX: u64 = 8 << 10;
+/// The folders that `holdfast init` and `holdfast join` create side by side.
+const KEYS_FOLDER: &str = "keys";
+const SETTINGS_FOLDER: &str = "conf";
+const CONFIG_FLAG: &str = "--config";
 
-/// The secret files that the settings of this process name, each with its key.
+/// The protected files that this process's settings and flags name, each with its key or flag.
 static CONFIGURED: OnceLock<Vec<(&'static str, PathBuf)>> = OnceLock::new();
+static CONFIG_FILE: OnceLock<PathBuf> = OnceLock::new();
+
+/// Protects the process's configuration file, which can have the keys of snapshot storage. Call it before
+/// [`Security::install`](super::Security::install).
+pub fn protect_config_file(path: Option<&Path>) {
+    if let Some(path) = path {
+        CONFIG_FILE.get_or_init(|| path.to_owned());
+    }
+}
 
 pub(super) fn install(config: &Configuration) {
-    let secrets = [
+    let protected = [
         &options::KEY_FILE,
         &options::SSL_INTERNAL_KEYSTORE,
         &options::SSL_INTERNAL_KEY_FILE,
@@ -46,12 +60,14 @@ pub(super) fn install(config: &Configuration) {
         &options::REST_READ_ONLY_TOKENS,
         &options::KERBEROS_KEYTAB,
         &options::ZOOKEEPER_JAAS_FILE,
+        &options::RAFT_MEMBERS_FILE,
     ];
-    let named = secrets.into_iter().filter_map(|option| {
+    let named = protected.into_iter().filter_map(|option| {
         let path = config.get_optional(option).ok()??;
         Some((option.info.key, PathBuf::from(path)))
     });
-    CONFIGURED.get_or_init(|| named.collect());
+    let config_file = CONFIG_FILE.get().map(|path| (CONFIG_FLAG, path.clone()));
+    CONFIGURED.get_or_init(|| named.chain(config_file).collect());
 }
 
 /// What a path leads to.
@@ -63,7 +79,9 @@ pub enum ClusterFileKind {
     SnapshotStorage,
     #[error("a key or a token of the cluster")]
     Generated,
-    /// The setting with this key names it.
+    #[error("in the directory of a machine's keys or settings")]
+    MachineDirectory,
+    /// The setting with this key, or this flag, names it.
     #[error("the file of '{0}'")]
     Configured(&'static str),
 }
@@ -92,6 +110,8 @@ pub fn check(path: &Path) -> Result<(), ClusterFileError> {
 pub struct ClusterFiles {
     /// By device and inode, so that a hard link counts.
     configured: HashMap<(u64, u64), &'static str>,
+    /// The same files by name, also those that do not exist yet.
+    named: &'static [(&'static str, PathBuf)],
     directories: HashMap<PathBuf, Option<ClusterFileKind>>,
 }
 
@@ -102,13 +122,14 @@ impl ClusterFiles {
         Self::with_configured(CONFIGURED.get().map_or(&[], Vec::as_slice))
     }
 
-    fn with_configured(configured: &[(&'static str, PathBuf)]) -> Self {
+    fn with_configured(configured: &'static [(&'static str, PathBuf)]) -> Self {
         let found = configured.iter().filter_map(|(key, path)| {
             let metadata = path.metadata().ok()?;
             Some(((metadata.dev(), metadata.ino()), *key))
         });
         Self {
             configured: found.collect(),
+            named: configured,
             directories: HashMap::new(),
         }
     }
@@ -122,7 +143,7 @@ impl ClusterFiles {
                 let known = self.file(&real, &metadata);
                 known.or_else(|| has_key(&real, &metadata).then_some(ClusterFileKind::Generated))
             }
-            _ => self.directory(&real),
+            _ => self.directory(&real).or_else(|| self.reserved(&real)),
         };
         refuse(path, found)
     }
@@ -151,6 +172,23 @@ impl ClusterFiles {
             true => Some(ClusterFileKind::Generated),
             false => self.directory(path.parent()?),
         }
+    }
+
+    /// Why a job may create nothing at `real`. A user's own files in a machine's directories stay readable.
+    fn reserved(&self, real: &Path) -> Option<ClusterFileKind> {
+        if let Some((key, _)) = self.named.iter().find(|(_, path)| resolve(path) == real) {
+            return Some(ClusterFileKind::Configured(key));
+        }
+        let folder_of = |wanted: &str| {
+            let (_, path) = self.named.iter().find(|(key, _)| *key == wanted)?;
+            Some(std::path::absolute(path).ok()?.parent()?.to_owned())
+        };
+        // A key in a folder of another name may lie among the user's data.
+        let keys = folder_of(options::KEY_FILE.info.key).filter(|folder| folder.ends_with(KEYS_FOLDER))?;
+        let settings = resolve(&keys.with_file_name(SETTINGS_FOLDER));
+        let has_settings = folder_of(CONFIG_FLAG).is_some_and(|folder| resolve(&folder) == settings);
+        let is_inside = real.starts_with(resolve(&keys)) || has_settings && real.starts_with(settings);
+        is_inside.then_some(ClusterFileKind::MachineDirectory)
     }
 
     fn directory(&mut self, path: &Path) -> Option<ClusterFileKind> {
@@ -214,6 +252,63 @@ mod tests {
     use std::os::unix::fs::symlink;
 
     #[test]
+    fn a_machine_s_settings_are_refused_and_its_directories_accept_no_output() {
+        use ClusterFileKind::{Configured, MachineDirectory};
+        let root = tempfile::tempdir().unwrap();
+        let at = |path: &str| root.path().join(path);
+        for path in [
+            "m/conf/holdfast.yaml",
+            "m/conf/input.csv",
+            "m/keys/join.token",
+            "m/keys/db-password",
+            "m/secrets/db-password",
+            "work/holdfast.yaml",
+            "work/join.token",
+            "work/members",
+            "work/input.csv",
+        ] {
+            std::fs::create_dir_all(at(path).parent().unwrap()).unwrap();
+            std::fs::write(at(path), "").unwrap();
+        }
+        symlink("m/conf/holdfast.yaml", at("soft.csv")).unwrap();
+        symlink("m/keys", at("folder")).unwrap();
+        std::fs::hard_link(at("m/conf/holdfast.yaml"), at("hard.csv")).unwrap();
+        let members = options::RAFT_MEMBERS_FILE.info.key;
+        let process = |files: [&str; 3]| {
+            let keys = [CONFIG_FLAG, options::KEY_FILE.info.key, members];
+            &*Vec::from_iter(keys.into_iter().zip(files.map(at))).leak()
+        };
+        let joined = process(["work/../m/conf/holdfast.yaml", "m/keys/join.token", "m/members"]);
+        let by_hand = process(["work/holdfast.yaml", "work/join.token", "work/members"]);
+        for (configured, path, expected) in [
+            (joined, "m/conf/holdfast.yaml", Some(Configured(CONFIG_FLAG))),
+            (
+                joined,
+                "folder/../conf/holdfast.yaml",
+                Some(Configured(CONFIG_FLAG)),
+            ),
+            (joined, "soft.csv", Some(Configured(CONFIG_FLAG))),
+            (joined, "hard.csv", Some(Configured(CONFIG_FLAG))),
+            (joined, "m/members", Some(Configured(members))),
+            (joined, "m/keys", Some(MachineDirectory)),
+            (joined, "folder/new/deeper", Some(MachineDirectory)),
+            (joined, "m/missing/../conf/new", Some(MachineDirectory)),
+            (joined, "m/conf/input.csv", None),
+            (joined, "m/keys/db-password", None),
+            (joined, "m/secrets/db-password", None),
+            (joined, "m/output", None),
+            (by_hand, "work/holdfast.yaml", Some(Configured(CONFIG_FLAG))),
+            (by_hand, "work/members", Some(Configured(members))),
+            (by_hand, "work/input.csv", None),
+            (by_hand, "work/output", None),
+            (by_hand, "work", None),
+        ] {
+            let checked = ClusterFiles::with_configured(configured).check(&at(path));
+            assert_eq!(checked.err().map(|error| error.file), expected, "{path}");
+        }
+    }
+
+    #[test]
     fn every_way_to_a_file_of_the_cluster_is_refused_and_its_neighbours_are_not() {
         let root = tempfile::tempdir().unwrap();
         let at = |path: &str| root.path().join(path);
@@ -241,6 +336,7 @@ mod tests {
         symlink("../tls/change.token", at("data/token.csv")).unwrap();
         symlink("nowhere", at("data/broken")).unwrap();
         std::fs::hard_link(at("own.keytab"), at("data/hard.csv")).unwrap();
+        let configured = &*vec![("keytab", at("own.keytab"))].leak();
         for (path, expected) in [
             ("raft", Some(ClusterFileKind::RaftDirectory)),
             ("raft/new/deeper", Some(ClusterFileKind::RaftDirectory)),
@@ -262,7 +358,7 @@ mod tests {
             ("storage/output", None),
             ("tls/db-password", None),
         ] {
-            let new = || ClusterFiles::with_configured(&[("keytab", at("own.keytab"))]);
+            let new = || ClusterFiles::with_configured(configured);
             let path = at(path);
             assert_eq!(
                 new().check(&path).err().map(|error| error.file),

@@ -64,7 +64,7 @@ pub enum KeyError {
     Empty,
     /// The number is counted from 1.
     #[error(
-        "line {0} is no key of Holdfast, or is cut short; copy the whole file that `holdfast init` or `holdfast key create` \
+        "line {0} is not a Holdfast key, or is cut short; copy the whole file that `holdfast init` or `holdfast key create` \
          has written"
     )]
     InvalidLine(usize),
@@ -357,8 +357,8 @@ mod tests {
         let worker = ring.derive(KeyKind::Worker).unwrap().text();
         for (text, cause) in [
             ("\n", "has no key"),
-            (&KEY[..40], "line 1 is no key"),
-            (&worker[..100], "line 1 is no key"),
+            (&KEY[..40], "line 1 is not a Holdfast key"),
+            (&worker[..100], "line 1 is not a Holdfast key"),
             (&format!("{worker}{KEY}"), "different kinds"),
         ] {
             assert!(read(text).unwrap_err().contains(cause), "{cause}");

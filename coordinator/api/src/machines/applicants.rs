@@ -47,7 +47,7 @@ impl VoterApplicant {
     }
 }
 
-/// The coordinators that are no members yet, by RPC address. An expired entry frees its place but keeps its id, because its
+/// The coordinators that are not members yet, by RPC address. An expired entry frees its place but keeps its id, because its
 /// machine may come back.
 #[derive(Debug, Clone, Default)]
 pub(super) struct VoterApplicants(BTreeMap<String, VoterApplicant>);
@@ -115,7 +115,7 @@ impl VoterApplicants {
         Some(id)
     }
 
-    /// Records that a coordinator runs and is no member.
+    /// Records that a coordinator runs and is not a member.
     pub(super) fn apply(&mut self, roster: &VoterRoster, id: u64, rpc: &str, wish: u32, now_ms: u64) {
         let known = self.0.get(rpc).filter(|known| known.id == id);
         let has_succeeded = known.is_some_and(|known| known.stage == ApplicantStage::Succeeding);

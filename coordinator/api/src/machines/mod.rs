@@ -172,7 +172,7 @@ async fn enrol(State(api): ApiState, headers: HeaderMap, body: Bytes) -> JsonRes
         if roster(&api).has_absent_voter {
             sleep(ABSENCE_PAUSE).await;
         }
-        // A machine deletes the data of a coordinator that is no member, so a deposed leader must not answer.
+        // A machine deletes the data of a coordinator that is not a member, so a deposed leader must not answer.
         api.deps.handle.read_index().await?;
         let mut applicants = api.enrolments.applicants.lock();
         let mut changed = applicants.clone();
