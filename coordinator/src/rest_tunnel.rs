@@ -37,7 +37,7 @@ pub(crate) struct RestTunnelExit {
 impl RestTunnelExit {
     /// `rest` is the address to which the REST listener is bound. `is_rpc_local`: no other machine reaches the RPC port.
     pub(crate) fn new(cluster_name: &str, rest: Option<SocketAddr>, is_rpc_local: bool) -> Self {
-        // The internal certificate is no reason for an exception: workers have it too.
+        // The internal certificate does not justify an exception: workers have it too.
         let offered = rest.filter(|bound| is_rpc_local || !bound.ip().to_canonical().is_loopback());
         Self {
             cluster_name: cluster_name.into(),

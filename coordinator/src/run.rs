@@ -30,7 +30,7 @@ use holdfast_common::config::{ConfigError, Configuration, options, validation};
 use holdfast_dataflow::connector::ConnectorRegistry;
 use holdfast_plan_cache::PlanCache;
 use holdfast_raft::FatalError;
-use holdfast_raft::{RaftConfig, RaftHandle, RaftNode, StartError, was_started};
+use holdfast_raft::{MemberSetup, RaftConfig, RaftHandle, RaftNode, StartError, was_started};
 use holdfast_storage::StorageError;
 use holdfast_zookeeper::{EmbeddedDeps, EmbeddedZooKeeper, ZooKeeperError};
 use std::sync::Arc;
@@ -345,6 +345,10 @@ impl CoordinatorSettings {
                 id,
                 cluster_name: validation::cluster_name(config)?,
                 peers: addresses.peers,
+                setup: match config.is_set(options::RAFT_VOTERS.info.key) {
+                    true => MemberSetup::Commands,
+                    false => MemberSetup::PeerList,
+                },
                 data_dir,
                 profile: named(config, &options::RAFT_PROFILE)?,
                 log_store: named(config, &options::RAFT_LOG_STORE)?,

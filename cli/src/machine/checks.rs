@@ -1,6 +1,6 @@
 //! What `init` and `join` check before they change anything: ports, the network in both directions, and snapshot storage.
 
-use super::contact::{CONTACT_PATIENCE, ClusterContact, post};
+use super::contact::{CONTACT_TIMEOUT, ClusterContact, post};
 use super::home::MachineHome;
 use super::network::{self, OwnAddress, machine_name};
 use super::progress::MACHINES_PATH;
@@ -24,7 +24,7 @@ use tokio::net::TcpStream;
 use tokio::time::{Instant, sleep, timeout};
 
 /// How long a machine that has just died may still count as responding.
-pub(super) const DEATH_PATIENCE: Duration = Duration::from_secs(5);
+pub(super) const DEATH_TIMEOUT: Duration = Duration::from_secs(5);
 const DIAL_TIMEOUT: Duration = Duration::from_secs(3);
 /// Longer than a coordinator waits for a port or for storage.
 const CHECK_TIMEOUT: Duration = Duration::from_secs(15);
@@ -90,16 +90,16 @@ async fn reach_members(
     own_rpc: &str,
     tls: Option<&TlsContext>,
 ) -> Result<Vec<MachineMember>, CliError> {
-    let deadline = Instant::now() + DEATH_PATIENCE;
+    let deadline = Instant::now() + DEATH_TIMEOUT;
     loop {
         let is_last_try = Instant::now() > deadline;
-        let (_, cluster): (_, MachinesOverview) = contact.get(MACHINES_PATH, CONTACT_PATIENCE).await?;
+        let (_, cluster): (_, MachinesOverview) = contact.get(MACHINES_PATH, CONTACT_TIMEOUT).await?;
         let mut members = cluster.members;
         members.retain(|member| !member.is_away && member.rpc != own_rpc);
         match dial_all(&members, tls).await {
             Ok(()) => return Ok(members),
             Err(error) if is_last_try => return Err(error),
-            Err(_) => sleep(DEATH_PATIENCE / 10).await,
+            Err(_) => sleep(DEATH_TIMEOUT / 10).await,
         }
     }
 }

@@ -18,7 +18,7 @@ use tokio::time::{Instant, sleep};
 const ATTEMPT_TIMEOUT: Duration = Duration::from_secs(4);
 const RETRY_PAUSE: Duration = Duration::from_millis(200);
 /// How long a command waits for a coordinator that is starting, or for an election.
-pub(super) const CONTACT_PATIENCE: Duration = Duration::from_secs(10);
+pub(super) const CONTACT_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// The credentials of a key. The key also proves the cluster, unless the settings have a truststore for own certificates.
 ///
@@ -87,9 +87,9 @@ impl ClusterContact<'_> {
     pub(super) async fn get<T: DeserializeOwned>(
         &self,
         path: &str,
-        patience: Duration,
+        timeout: Duration,
     ) -> Result<(String, T), ContactError> {
-        let deadline = Instant::now() + patience;
+        let deadline = Instant::now() + timeout;
         loop {
             match self.round(&RestRequest::get(path)).await {
                 Err(ContactError::Unreachable(_) | ContactError::NoLeader(_))

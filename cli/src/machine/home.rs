@@ -72,6 +72,30 @@ impl MachineHome {
         }
     }
 
+    /// The directory that the processes run in.
+    pub(super) fn working_dir(&self) -> &Path {
+        match self {
+            Self::Package => self.data_dir(),
+            Self::Directory(dir) => dir.parent().unwrap_or(dir),
+        }
+    }
+
+    /// Creates the coordinator's directory, and lets the coordinator found one cluster in it.
+    pub(super) fn permit_founding(&self, dir: &Path) -> Result<(), CliError> {
+        let failed = || format!("failed to write to {}", dir.display());
+        if !dir.exists() {
+            dir.parent()
+                .map_or(Ok(()), std::fs::create_dir_all)
+                .io_context(failed)?;
+            create_private(dir).io_context(failed)?;
+        }
+        if *self == Self::Package {
+            let user = find_user(SERVICE_USER)?;
+            chown(dir, Some(user.uid.as_raw()), Some(user.gid.as_raw())).io_context(failed)?;
+        }
+        Ok(holdfast_raft::permit_founding(dir).io_context(failed)?)
+    }
+
     pub(super) fn keys(&self) -> Result<Option<KeyRing>, CliError> {
         Ok(keys::read(&self.keys_dir())?)
     }
@@ -195,7 +219,7 @@ pub(super) fn empty(dir: &Path) -> Result<(), CliError> {
     };
     delete().io_context(|| format!("failed to empty {}", dir.display()))?;
     print(&format!(
-        "emptied {}: its coordinator is no member of the cluster\n",
+        "emptied {}: its coordinator is not a member of the cluster\n",
         dir.display()
     ));
     Ok(())

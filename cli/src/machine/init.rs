@@ -82,6 +82,9 @@ pub async fn init(args: &InitArgs) -> Result<Exit, CliError> {
     }
     home.write_settings(&file)?;
     home.write_keys(&keys)?;
+    if !has_run {
+        home.permit_founding(&file.coordinator_dir(&home))?;
+    }
     services::apply(&home, &file).await?;
     let own = progress::own_rest(&file)?;
     let contact = ClusterContact {
@@ -156,7 +159,8 @@ fn check_repeat(
         )
     } else if location(given).is_some_and(|given| Some(given) != location(&kept)) {
         format!(
-            "{path} names other snapshot storage, which `init` cannot change: omit --storage, or choose another directory with --dir"
+            "{path} names other snapshot storage, which `init` cannot change: omit --storage, or choose another directory \
+             with --dir"
         )
     } else {
         return Ok(());

@@ -1,8 +1,8 @@
 //! `join`: adds this machine to a cluster, or puts it in the place of a dead one.
 
-use super::checks::{self, DEATH_PATIENCE};
+use super::checks::{self, DEATH_TIMEOUT};
 use super::contact::{
-    CONTACT_PATIENCE, ClusterContact, ContactError, credentials, keys_in_force, post, read_token,
+    CONTACT_TIMEOUT, ClusterContact, ContactError, credentials, keys_in_force, post, read_token,
 };
 use super::home::{self, MachineHome};
 use super::network::{self, OwnAddress, machine_name, typed};
@@ -222,12 +222,12 @@ impl MachineJoin<'_> {
             remembered: &remembered::rest_addresses(&settings),
         };
         let may_start = self.before.is_set_up() && self.shares_a_key(&self.token.ids());
-        let patience = if may_start {
+        let timeout = if may_start {
             Duration::ZERO
         } else {
-            CONTACT_PATIENCE
+            CONTACT_TIMEOUT
         };
-        match contact.get(MACHINES_PATH, patience).await {
+        match contact.get(MACHINES_PATH, timeout).await {
             // The cluster may need this machine's coordinator to elect a leader.
             Err(ContactError::Unreachable(_) | ContactError::NoLeader(_)) if may_start => {
                 let _lock = self.home.lock(&self.before)?;
@@ -278,7 +278,7 @@ impl MachineJoin<'_> {
             return Ok(None);
         };
         let rpc = base.rpc()?;
-        let deadline = Instant::now() + DEATH_PATIENCE;
+        let deadline = Instant::now() + DEATH_TIMEOUT;
         loop {
             let Some(member) = cluster.members.iter().find(|member| is_named(member, name)) else {
                 if self.before.replaces.as_ref() == Some(name) || cluster.workers.contains_key(name) {
@@ -314,8 +314,8 @@ impl MachineJoin<'_> {
                     machine_name(&member.rpc)
                 )));
             }
-            sleep(DEATH_PATIENCE / 10).await;
-            cluster = contact.get(MACHINES_PATH, CONTACT_PATIENCE).await?.1;
+            sleep(DEATH_TIMEOUT / 10).await;
+            cluster = contact.get(MACHINES_PATH, CONTACT_TIMEOUT).await?.1;
         }
     }
 
@@ -382,7 +382,7 @@ impl MachineJoin<'_> {
                 self.replace_command(cluster, member)
             )));
         }
-        // The list of a member stays: a coordinator prefers its addresses to those in the Raft log.
+        // The list of a member stays, so that the first machine can still repeat `init`.
         let is_member = has_data && was_member && occupied.is_some_and(|member| member.rpc == rpc);
         let members = cluster
             .members
@@ -424,7 +424,7 @@ impl MachineJoin<'_> {
         }
         services::apply(&self.home, &self.before.without_coordinator()?).await?;
         // A coordinator that was waiting may have been added since the enrolment.
-        let latest = contact.get(MACHINES_PATH, CONTACT_PATIENCE).await;
+        let latest = contact.get(MACHINES_PATH, CONTACT_TIMEOUT).await;
         if !latest.is_ok_and(|(_, latest)| is_member(cluster) || !is_member(&latest)) {
             services::apply(&self.home, &self.before).await?;
             return Err(CliError::error(

@@ -1,8 +1,8 @@
 //! Waits until a machine's processes have taken their place, and reports the result.
 
-use super::contact::{CONTACT_PATIENCE, ClusterContact, ContactError};
+use super::contact::{CONTACT_TIMEOUT, ClusterContact, ContactError};
 use super::home::MachineHome;
-use super::network::machine_name;
+use super::network::{machine_name, typed};
 use super::services::{failure, where_logs_are};
 use super::settings::MachineFile;
 use crate::error::CliError;
@@ -34,8 +34,10 @@ fn missing(cluster: &MachinesOverview, file: &MachineFile) -> Result<Option<Stri
         match cluster.members.iter().find(|member| member.id == id) {
             Some(member) if member.rpc != rpc => {
                 return Err(CliError::error(format!(
-                    "coordinator {id} is on {} now: run `holdfast join` on this machine to give it a new role",
-                    machine_name(&member.rpc)
+                    "coordinator {id} is on {} now: run `holdfast join {} --token-file join.token` on this machine to give it \
+                     a new role",
+                    machine_name(&member.rpc),
+                    typed(&member.rest)
                 )));
             }
             Some(member) if member.is_voter && !member.is_away => {}
@@ -64,7 +66,7 @@ pub(super) async fn wait(
                 let is_changing = cluster.is_growing || cluster.members.iter().any(|member| !member.is_voter);
                 match missing(&cluster, file)? {
                     Some(reason) => reason,
-                    None if is_changing && started.elapsed() < CONTACT_PATIENCE => String::new(),
+                    None if is_changing && started.elapsed() < CONTACT_TIMEOUT => String::new(),
                     None => return Ok(cluster),
                 }
             }
@@ -91,7 +93,7 @@ pub(super) async fn after_restart(
     file: &MachineFile,
     contact: &ClusterContact<'_>,
 ) -> Result<Option<(String, MachinesOverview)>, CliError> {
-    let error = match contact.get(MACHINES_PATH, CONTACT_PATIENCE).await {
+    let error = match contact.get(MACHINES_PATH, CONTACT_TIMEOUT).await {
         Ok(answer) => return Ok(Some(answer)),
         Err(error @ (ContactError::Unreachable(_) | ContactError::NoLeader(_))) => error,
         Err(error) => return Err(error.into()),
@@ -112,7 +114,7 @@ pub(super) async fn after_restart(
 /// Whether a coordinator serves, with or without a leader.
 async fn responds(client: &RestClient, rest: &str) -> bool {
     let request = RestRequest::get("/v1/machines?stale=true");
-    let outcome = client.send_once(rest, &request, CONTACT_PATIENCE).await;
+    let outcome = client.send_once(rest, &request, CONTACT_TIMEOUT).await;
     matches!(outcome, AttemptOutcome::Response { status, .. } if status.is_success())
 }
 
@@ -142,7 +144,8 @@ pub(super) fn report(home: &MachineHome, file: &MachineFile, cluster: &MachinesO
     ));
     if let MachineHome::Directory(dir) = home {
         print(&format!(
-            "`holdfast down --dir {}` stops this machine; repeat this command to start it, also after a reboot. It needs no copied token then\n",
+            "`holdfast down --dir {}` stops this machine; repeat this command to start it, also after a reboot. It \
+             needs no copied token then\n",
             dir.display()
         ));
     }

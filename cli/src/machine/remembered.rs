@@ -1,6 +1,6 @@
 //! The clusters that commands find without an address: that of this machine, and that of `connect`.
 
-use super::contact::{CONTACT_PATIENCE, ClusterContact, credentials, read_token};
+use super::contact::{CONTACT_TIMEOUT, ClusterContact, credentials, read_token};
 use super::home::{MachineHome, create_private, replace_file};
 use super::network::{self, machine_name};
 use crate::args::ConnectArgs;
@@ -19,7 +19,7 @@ use std::path::{Path, PathBuf};
 
 /// The members' REST addresses, one a line, as the last response has named them.
 const MEMBERS_FILE: &str = "rest-addresses";
-/// The addresses of `connect` that are no member's, such as that of a load balancer. They stay.
+/// The addresses of `connect` that do not belong to a member, such as that of a load balancer. They stay.
 const OTHERS_FILE: &str = "other-addresses";
 const TOKEN_FILE: &str = "token";
 
@@ -225,7 +225,7 @@ pub async fn connect(args: &ConnectArgs) -> Result<Exit, CliError> {
         named: &named,
         remembered: &[],
     };
-    let (responder, cluster): (String, ClusterInfo) = contact.get("/v1/cluster", CONTACT_PATIENCE).await?;
+    let (responder, cluster): (String, ClusterInfo) = contact.get("/v1/cluster", CONTACT_TIMEOUT).await?;
     let members: Vec<String> = cluster
         .coordinators
         .into_iter()

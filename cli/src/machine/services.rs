@@ -47,6 +47,11 @@ impl MachineProcess {
             .trim()
             .to_owned()
     }
+
+    fn unit_has_exited_with(self, exit: Exit) -> bool {
+        let output = systemctl(&["show", "--property=ExecMainStatus", "--value", &self.unit()]);
+        output.is_ok_and(|output| String::from_utf8_lossy(&output.stdout).trim().parse() == Ok(exit.code()))
+    }
 }
 
 fn systemctl(words: &[&str]) -> std::io::Result<Output> {
@@ -156,10 +161,19 @@ pub(super) async fn start(home: &MachineHome, file: &MachineFile) -> Result<(), 
 
 /// Why a process of this machine is not started any more, if that is so.
 pub(super) fn failure(home: &MachineHome, file: &MachineFile) -> Option<String> {
+    let removed = |id: u64| {
+        format!(
+            "coordinator {id} was removed or replaced: run `holdfast join OTHER_HOST --token-file join.token` here"
+        )
+    };
     let MachineHome::Directory(dir) = home else {
         let coordinator = file.coordinator().map(|_| MachineProcess::Coordinator);
         let mut processes = coordinator.into_iter().chain([MachineProcess::Worker]);
-        let unit = processes.find(|process| process.unit_state() == "failed")?.unit();
+        let failed = processes.find(|process| process.unit_state() == "failed")?;
+        if failed.unit_has_exited_with(Exit::Removed) {
+            return file.coordinator().map(removed);
+        }
+        let unit = failed.unit();
         return Some(format!(
             "the service {unit} has failed; `journalctl -u {unit}` shows why"
         ));
@@ -168,9 +182,7 @@ pub(super) fn failure(home: &MachineHome, file: &MachineFile) -> Option<String> 
     let listed = holdfast_local::files::processes(dir).unwrap_or_default();
     // The supervisor drops a removed coordinator from its list.
     if let (Some(id), [_worker]) = (file.coordinator(), listed.as_slice()) {
-        return Some(format!(
-            "coordinator {id} was removed or replaced: run `holdfast join` here, with the address of a running machine"
-        ));
+        return Some(removed(id));
     }
     let has_ended = || format!("this machine's processes were stopped; {}", where_logs_are(home));
     recorded

@@ -132,7 +132,10 @@ impl MachineFile {
 
     pub(super) fn coordinator_dir(&self, home: &MachineHome) -> PathBuf {
         let set = self.settings().get_optional(&options::STORAGE_DIR).ok().flatten();
-        set.map_or_else(|| home.data_dir().join("coordinator"), PathBuf::from)
+        set.map_or_else(
+            || home.data_dir().join("coordinator"),
+            |dir| home.working_dir().join(dir),
+        )
     }
 
     /// Where this machine's coordinator listens, or would.

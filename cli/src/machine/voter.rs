@@ -57,8 +57,8 @@ async fn apply(
     cached: &mut Option<((KeyRing, Vec<String>), RestClient)>,
 ) -> Result<ApplicationStatus, CliError> {
     let (id, rpc) = validation::own_entry(config)?;
-    let keys =
-        key_ring().ok_or_else(|| CliError::error("it has no cluster key; run `holdfast members add`"))?;
+    let keys = key_ring()
+        .ok_or_else(|| CliError::error("it has no cluster key; run `holdfast join` with join.token"))?;
     let own_rest =
         holdfast_common::config::address::join(machine_name(&rpc), config.get(&options::REST_PORT)?);
     let mut others = rest_addresses(config);

@@ -199,7 +199,7 @@ impl State {
         self.due_tree().is_some()
     }
 
-    /// Checks that a restore would replace no data. Catalogs are no obstacle, because they only get the missing definitions.
+    /// Checks that a restore would replace no data. Catalogs are not an obstacle, because they only get the missing definitions.
     ///
     /// # Errors
     /// If the tree or the key-value store has data both here and in the source, and below the feature level.

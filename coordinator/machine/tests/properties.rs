@@ -566,7 +566,7 @@ proptest! {
             let Some(request) = proposal.session else { continue };
             let before = state.clone();
             let answer = state.apply(state.applied + 1, proposal);
-            // Refused the first time for the number alone: that is no application, and may change.
+            // Refused the first time for the number alone: that is not an application, and may change.
             let never_applied = request.acked_up_to >= request.seq
                 || !before.sessions.get(&request.session).is_some_and(|s| s.responses.contains_key(&request.seq));
             if never_applied {

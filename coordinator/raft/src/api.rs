@@ -1,6 +1,7 @@
 //! The crate's public types: configuration, responses, errors and metrics. No openraft type appears here.
 
 use crate::error::FatalError;
+use crate::setup::MemberSetup;
 use holdfast_common::error::Retry;
 use holdfast_common::{ClusterId, Incarnation, NodeId};
 use holdfast_machine::Response;
@@ -312,6 +313,7 @@ pub struct RaftConfig {
     /// The coordinators that form the cluster at first, this one included. A coordinator that is to be added later
     /// lists itself and those that are there.
     pub peers: BTreeMap<NodeId, MemberAddr>,
+    pub setup: MemberSetup,
     /// Holds log, snapshots and identity; created if absent.
     pub data_dir: PathBuf,
     pub profile: TimingProfile,

@@ -3,7 +3,7 @@
 //!
 //! Only the initial peer with the lowest id forms a cluster, and only if every other peer reports that it has never been in a
 //! cluster and has the same peer list. The first membership contains every peer's directory id, so only the data directories
-//! that responded can take part.
+//! that responded can take part. A machine of `init` or `join` also needs a permit (`setup.rs`).
 
 use crate::codec::dir_from;
 use crate::core::{RaftCore, is_formed, node_info};
@@ -26,6 +26,8 @@ use tonic::Code;
 const ROUND: Duration = Duration::from_millis(50);
 /// Between two rounds while waiting to be added, or for the operator.
 const SLOW_ROUND: Duration = Duration::from_secs(1);
+const NO_MEMBER_RESPONDS: &str = "no member of the cluster responds, and only `holdfast init` founds one: start the other \
+     machines, or repeat `holdfast join` with the address of a running one";
 
 /// The relevant part of a peer's probe response.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -211,12 +213,6 @@ pub(crate) async fn round(core: &Arc<RaftCore>, deadline: Duration) -> Bootstrap
     decision
 }
 
-fn add_command(core: &RaftCore) -> String {
-    let own = core.config.peers.get(&core.config.id);
-    let rpc = own.map_or("ADDRESS", |addr| addr.rpc.as_str());
-    format!("holdfast members add {} {rpc}", core.id())
-}
-
 /// The advice for the operator while this coordinator waits to replace a member, or to be replaced.
 pub(crate) fn replacement_wanted(core: &RaftCore) -> Option<String> {
     if let Some(refusal) = core.log_refusal() {
@@ -226,7 +222,8 @@ pub(crate) fn replacement_wanted(core: &RaftCore) -> Option<String> {
     (core.is_successor.load(Ordering::Relaxed) && !core.identity.joined()).then(|| {
         format!(
             "the cluster knows coordinator {id} with another data directory: the disk was wiped or is not \
-             mounted, or the id is used twice. If the old data is lost, run `holdfast members replace {id}`"
+             mounted, or the id is used twice. If the old data is lost, run `{}`",
+            core.config.replace_command()
         )
     })
 }
@@ -240,14 +237,21 @@ pub(crate) async fn run(core: Weak<RaftCore>) {
             *core.waiting_to_join.lock() = None;
             return;
         }
-        let action = round(&core, RESPONSE_DEADLINE).await;
+        let may_found = core.config.may_found();
+        let action = match round(&core, RESPONSE_DEADLINE).await {
+            BootstrapAction::Form(_) | BootstrapAction::Wait(_) if !may_found => {
+                BootstrapAction::Wait(NO_MEMBER_RESPONDS.to_owned())
+            }
+            action => action,
+        };
         *core.waiting_to_join.lock() = match &action {
+            BootstrapAction::Wait(reason) if !may_found => Some(reason.clone()),
             BootstrapAction::Wait(reason) => {
                 Some(format!("the first start needs every coordinator: {reason}"))
             }
             BootstrapAction::WaitToBeAdded => Some(format!(
                 "the cluster exists without this coordinator: run `{}`",
-                add_command(&core)
+                core.config.add_command()
             )),
             _ => None,
         };
@@ -267,7 +271,10 @@ pub(crate) async fn run(core: Weak<RaftCore>) {
             BootstrapAction::WaitToBeAdded => {
                 log_once(
                     &mut said,
-                    &format!("waiting to be added to the cluster ({})", add_command(&core)),
+                    &format!(
+                        "waiting to be added to the cluster ({})",
+                        core.config.add_command()
+                    ),
                 );
                 SLOW_ROUND
             }
@@ -322,7 +329,9 @@ async fn form(core: &Arc<RaftCore>, dirs: &BTreeMap<u64, DirId>) -> Result<(), B
         Ok(()) | Err(RaftError::APIError(InitializeError::NotAllowed(_))) => {}
         Err(error) => return Err(BootstrapError::Initialize(error.into())),
     }
-    core.identity.set_joined().map_err(BootstrapError::IdentityFile)
+    core.identity.set_joined().map_err(BootstrapError::IdentityFile)?;
+    core.config.end_founding();
+    Ok(())
 }
 
 #[cfg(test)]

@@ -1,6 +1,7 @@
 //! Errors of the files in a coordinator's data directory, and the errors that stop consensus.
 
 use crate::codec::RaftDecodeError;
+use crate::setup::MemberSetup;
 use holdfast_common::ids::ParseIdError;
 use holdfast_common::{ClusterId, NodeId};
 use std::io;
@@ -11,7 +12,8 @@ pub enum FatalError {
     /// This coordinator is no longer a member.
     #[error(
         "coordinator {id} was removed from the cluster (reported by coordinator {reported_by}, as of log entry {index}). To \
-         use this machine again, empty its data directory, start it and run `holdfast members replace {id}`"
+         use this machine again, {}",
+        setup.reuse_advice(*id)
     )]
     Removed {
         id: NodeId,
@@ -19,6 +21,7 @@ pub enum FatalError {
         reported_by: NodeId,
         /// The log index of that member's membership.
         index: u64,
+        setup: MemberSetup,
     },
     /// The disk, the network service or openraft has failed.
     #[error("{0}")]

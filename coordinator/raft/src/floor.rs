@@ -75,7 +75,7 @@ enum Obstacle {
 }
 
 impl Obstacle {
-    /// A silent minority is no obstacle, because it may be down for good.
+    /// A silent minority is not an obstacle, because it may be down for good.
     fn find(floor: u32, levels: &[(NodeId, Option<u32>)], voters: &[NodeId]) -> Option<Self> {
         let responding = levels.iter().filter_map(|(id, level)| Some((*id, (*level)?)));
         let old = responding.clone().filter(|(_, level)| *level < floor);

@@ -144,7 +144,7 @@ impl RaftHandle {
         Box::pin(self.core.add_member(id, addr))
     }
 
-    /// As [`Self::add_member`], for coordinators that are no members yet. They become voters together.
+    /// As [`Self::add_member`], for coordinators that are not members yet. They become voters together.
     ///
     /// # Errors
     /// See [`MembershipError`].

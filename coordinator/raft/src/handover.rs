@@ -43,7 +43,7 @@ const CAUSES: [HandoverCause; 7] = [
 pub(crate) struct Handover {
     pub(crate) to: u64,
     pub(crate) cause: HandoverCause,
-    /// For how long the leader has waited; zero if the cause is no resource.
+    /// For how long the leader has waited; zero if the cause is not a resource.
     pub(crate) delay: Duration,
 }
 
@@ -313,7 +313,7 @@ mod tests {
         check([cannot_write, cannot_write, writes], Some((Storage, 3)));
         check([cannot_write, cannot_write, slow_disk], Some((Storage, 3)));
         check([cannot_write, cannot_write, cannot_write], None);
-        // A member that has not probed yet is no target.
+        // A member that has not probed yet is not a target.
         check([cannot_write, idle, has_just_begun_to_probe], None);
         check([stalled, idle, idle], Some((EventLoop, 2)));
         check([stalled, cannot_write, idle], Some((EventLoop, 3)));

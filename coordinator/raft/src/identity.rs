@@ -349,6 +349,7 @@ mod tests {
             data_dir: dir.to_owned(),
             profile: TimingProfile::Standard,
             log_store: LogStoreKind::RaftLog,
+            setup: crate::MemberSetup::PeerList,
             snapshot_after_logs: 100,
             feature_level: holdfast_common::features::FEATURE_LEVEL,
             incarnation: Incarnation(1),

@@ -8,6 +8,7 @@ use crate::bootstrap::{ProbeReply, probe_identity};
 use crate::codec::dir_from;
 use crate::core::{RaftCore, node_info};
 use crate::membership::{leadership_lost, recently_acked};
+use crate::setup::MemberSetup;
 use crate::types::{DirId, NodeInfo};
 use holdfast_common::{ClusterId, NodeId};
 use openraft::ChangeMembers;
@@ -196,9 +197,14 @@ impl RaftCore {
         // "Added" would let the operator believe that the address has changed.
         let rest_moves = !addr.rest.is_empty() && !known.rest.is_empty() && addr.rest != known.rest;
         if known.rpc != addr.rpc || rest_moves {
+            let remedy = match self.config.setup {
+                MemberSetup::PeerList => {
+                    "change its address in high-availability.raft.peers of every coordinator, and restart them one by one"
+                }
+                MemberSetup::Commands => "run `holdfast join` with --replace on its machine",
+            };
             return Err(MembershipError::Invalid(format!(
-                "coordinator {id} is already a member, at {known}. To move it, change its address in \
-                 high-availability.raft.peers of every coordinator, and restart them one by one"
+                "coordinator {id} is already a member, at {known}. To move it, {remedy}"
             )));
         }
         self.promote(&[id.0]).await

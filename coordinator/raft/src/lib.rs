@@ -41,6 +41,7 @@ mod election_timeout;
 mod removal;
 mod replica;
 mod reversion;
+mod setup;
 mod snapshot_file;
 mod snapshots;
 
@@ -71,6 +72,7 @@ pub use offline::{DiskState, read_state};
 pub use peer_list::{KnownMembers, PEER_LIST_ADVICE};
 pub use progress::CallerCounts;
 pub use reversion::LogFault;
+pub use setup::{MemberSetup, permit_founding};
 pub use start::RaftNode;
 pub use succession::{LeaderLoss, Succession};
 pub use sync_delay::delay_syncs_by;

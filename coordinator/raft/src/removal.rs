@@ -36,7 +36,7 @@ pub(crate) fn require_member(membership: &StoredMembership, from: u64, dir: DirI
     Err(status)
 }
 
-/// The entry as of which the caller was refused as no member.
+/// The entry as of which the caller was refused as a non-member.
 fn removed_at(status: &Status) -> Option<u64> {
     status.metadata().get(REMOVED_AT)?.to_str().ok()?.parse().ok()
 }
@@ -71,6 +71,7 @@ pub(crate) async fn run(core: Weak<RaftCore>) {
                 id: core.config.id,
                 reported_by: holdfast_common::NodeId(by),
                 index: at,
+                setup: core.config.setup,
             });
             return;
         }

@@ -110,6 +110,7 @@ impl RaftNode {
         between: impl FnOnce(LogStore) -> LogStore + Send + 'static,
     ) -> Result<Self, StartError> {
         check(&config)?;
+        config.check_founding()?;
         if holdfast_runtime::is_simulated() {
             return Self::start_here(config, listener, extra, clock, random, between).await;
         }
@@ -276,7 +277,7 @@ async fn open(
     }
     let machine = StateMachine::new(config.id.0, snapshots, config.snapshot_after_logs);
     let view = machine.view();
-    let peers = Arc::new(Peers::new(config.peers.clone()));
+    let peers = Arc::new(Peers::new(config.peers.clone(), config.setup));
     let network = NetworkFactory {
         config: Arc::clone(&config),
         identity: Arc::clone(&identity),
@@ -307,8 +308,8 @@ async fn open(
 }
 
 /// What to do with a coordinator whose data are of no use any more.
-pub(crate) const REJOIN: &str =
-    "Empty its data directory, start it again and run `holdfast members replace` with its id";
+pub(crate) const REJOIN: &str = "Empty its data directory, start it again and run `holdfast members replace` with its id \
+     (on a machine of `holdfast init` or `holdfast join`: run `holdfast join` with --replace)";
 
 fn openraft_config(config: &RaftConfig) -> Result<Config, StartError> {
     Config {

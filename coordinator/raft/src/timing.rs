@@ -31,7 +31,7 @@ pub(crate) struct Timeouts {
     pub(crate) profile: TimingProfile,
     /// Whether [`Self::campaign_timeout`] may be shorter than the profile's leader timeout.
     pub(crate) shrinks: bool,
-    /// The longest gap of the last minutes that was no outage.
+    /// The longest gap of the last minutes that was not an outage.
     pub(crate) remembered_gap: Duration,
     /// The longest recent gap between two messages of one leader.
     pub(crate) heartbeat_gap: Duration,

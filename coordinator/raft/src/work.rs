@@ -279,7 +279,7 @@ impl RaftCore {
         let keeps_up = records.catch_up.observe(now, committed, applied, lag_max);
         let last = leadership.quorum_ok.then_some(metrics.last_log);
         let trial_commit = majority_time(followers.filter_map(trial_time).collect(), voters.len());
-        // A size that reaches no member is no fault of the leader's.
+        // A size that reaches no member is not the leader's fault.
         let is_missed =
             |id: &u64| responding(id).is_none_or(|peer| peer.has_failed_trial && trial_commit.is_some());
         let report = WorkReport {

@@ -3,7 +3,7 @@
 //! and removals to the log.
 //!
 //! `heartbeat.timeout` is the least silence after which a worker is lost. The timeout grows with the delays of its heartbeats and
-//! of the leader's own steps. A silence that has reached the timeout, or has failed a job, was no delay and does not count.
+//! of the leader's own steps. A silence that has reached the timeout, or has failed a job, was not a delay and does not count.
 //! A worker can be a suspect long before that (`suspicion.rs`).
 //!
 //! A lost worker that was replaced under its name and returns after a leader change evicts its replacement, because only the
@@ -96,7 +96,7 @@ pub enum RegistryChange {
     Lost(Box<LostWorker>),
     /// It has become a suspect after this silence in milliseconds.
     Suspected(Incarnation, u64),
-    /// It is no suspect any more.
+    /// It is no longer a suspect.
     Returned(ReturnedSuspect),
     /// Find out whether it still listens.
     Redial(Incarnation, String),

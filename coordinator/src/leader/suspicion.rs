@@ -160,7 +160,7 @@ impl SuspicionDetector {
         })
     }
 
-    /// A worker is lost. Its silence was no false alarm, even if it returns.
+    /// A worker is lost. Its silence was not a false alarm, even if it returns.
     pub fn forget(&mut self, worker: Incarnation) {
         self.workers.remove(&worker);
         self.suspects.remove(&worker);

@@ -110,7 +110,7 @@ fn newest_manifests(state: &State) -> Vec<String> {
         .collect()
 }
 
-/// An object of the cluster that is no manifest, or none where none is needed. `None` if nothing identifies the storage.
+/// An object of the cluster that is not a manifest, or none where none is needed. `None` if nothing identifies the storage.
 async fn other_proof(store: &dyn Snapshots, cluster: ClusterId, trusts_bucket: bool) -> Option<Vec<String>> {
     let store = store.store().await.ok()?;
     if trusts_bucket && store.is_bucket() {

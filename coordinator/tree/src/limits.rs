@@ -28,7 +28,7 @@ pub const ORIGINS_MAX: usize = 4_096;
 /// The nodes that a full tree has in reserve for locks: one for each session.
 pub const RESERVE_NODES: u64 = SESSIONS_MAX as u64;
 pub const RESERVE_BYTES: u64 = 32 << 20;
-/// A larger node is no lock, and does not get into the reserve.
+/// A larger node is not a lock, and does not get into the reserve.
 pub const RESERVE_NODE_BYTES_MAX: u64 = 64 << 10;
 /// A session with this many ephemeral nodes does not get into the reserve. It may be the one that has filled the tree.
 pub const RESERVE_SESSION_EPHEMERALS_MAX: usize = 10_000;

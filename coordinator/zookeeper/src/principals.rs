@@ -218,7 +218,7 @@ mod tests {
             ("hbb/n1@ANY", "hbxbx"),
             ("hbb@HOME", "hbb"),
             ("$0@OTHER", "$0"),
-            // The rule's result is no plain name.
+            // The rule's result is not a plain name.
             ("kafka/n1@HOME", "kafka/n1@HOME"),
         ] {
             assert_eq!(mapping.identity(principal), identity, "{principal}");

@@ -4,6 +4,7 @@
 use crate::api::MemberAddr;
 use crate::error::InvalidPeerAddress;
 use crate::reversion::LogWitness;
+use crate::setup::MemberSetup;
 use crate::store::RaftLogPosition;
 use crate::timing::RESPONSE_DEADLINE;
 use crate::types::{DirId, LeaderId, LogId, NodeInfo, TypeConfig};
@@ -48,6 +49,7 @@ struct VoterLog {
 #[derive(Debug)]
 pub(crate) struct Peers {
     configured: BTreeMap<NodeId, MemberAddr>,
+    setup: MemberSetup,
     /// With the moment at which each was begun.
     channels: Mutex<HashMap<(String, ConnectionKind), (Channel, Instant)>>,
     /// No heartbeat goes out.
@@ -76,9 +78,10 @@ pub(crate) struct Peers {
 }
 
 impl Peers {
-    pub(crate) fn new(configured: BTreeMap<NodeId, MemberAddr>) -> Self {
+    pub(crate) fn new(configured: BTreeMap<NodeId, MemberAddr>, setup: MemberSetup) -> Self {
         Self {
             configured,
+            setup,
             channels: Mutex::default(),
             quiet: AtomicBool::new(false),
             voter_logs: Mutex::default(),
@@ -97,11 +100,16 @@ impl Peers {
         }
     }
 
-    /// A peer's address. The configuration takes precedence over the log because it is newer, unless it names the address of
-    /// a replaced member. A wrong address is harmless, because both ends verify each other's identity.
+    /// A peer's configured address, unless it is outdated. An operator's list is newer than the log, unless it names the address
+    /// of a replaced member. The list of `init` or `join` is never newer. A wrong address is harmless, because both ends verify
+    /// each other's identity.
     pub(crate) fn configured(&self, id: u64, record: Option<&NodeInfo>) -> Option<&MemberAddr> {
-        let is_former = |addr: &MemberAddr| record.is_some_and(|node| node.former_rpc.contains(&addr.rpc));
-        self.configured.get(&NodeId(id)).filter(|addr| !is_former(addr))
+        let addr = self.configured.get(&NodeId(id))?;
+        let is_outdated = record.is_some_and(|node| match self.setup {
+            MemberSetup::PeerList => node.former_rpc.contains(&addr.rpc),
+            MemberSetup::Commands => node.rpc != addr.rpc,
+        });
+        (!is_outdated).then_some(addr)
     }
 
     pub(crate) fn addr(&self, id: u64, record: &NodeInfo) -> String {
@@ -258,8 +266,28 @@ mod tests {
     }
 
     #[test]
+    fn the_address_in_the_log_wins_on_a_joined_machine() {
+        let listed = MemberAddr {
+            rpc: "listed:1".to_owned(),
+            rest: String::new(),
+        };
+        let record = NodeInfo {
+            rpc: "logged:1".to_owned(),
+            ..NodeInfo::default()
+        };
+        for (setup, expected) in [
+            (MemberSetup::PeerList, "listed:1"),
+            (MemberSetup::Commands, "logged:1"),
+        ] {
+            let peers = Peers::new(BTreeMap::from([(NodeId(2), listed.clone())]), setup);
+            assert_eq!(peers.addr(2, &record), expected);
+            assert_eq!(peers.configured(2, None), Some(&listed));
+        }
+    }
+
+    #[test]
     fn a_vote_response_answers_one_probe_unless_a_read_waits() {
-        let peers = Peers::new(BTreeMap::new());
+        let peers = Peers::new(BTreeMap::new(), MemberSetup::PeerList);
         let last = Some(id(6, 90));
         peers.record_vote(2, DIR, 7, last);
         assert!(!peers.take_match(3, DIR, 7, last), "another member");
@@ -279,7 +307,7 @@ mod tests {
 
     #[test]
     fn a_vote_response_is_the_hint_for_one_conflict_of_its_term() {
-        let peers = Peers::new(BTreeMap::new());
+        let peers = Peers::new(BTreeMap::new(), MemberSetup::PeerList);
         let hint = |target, term| peers.take_conflict_hint(target, term).map(|hint| hint.log_ids);
         peers.record_vote(2, DIR, 7, Some(id(6, 90)));
         assert_eq!(hint(3, 7), None, "another member");

@@ -93,7 +93,8 @@ impl RaftGrpcService {
         let to_dir = dir_from(&caller.to_dir).map_err(|e| invalid(&e))?;
         if to_dir != DirId::default() && to_dir != core.identity.dir() {
             return refuse(format!(
-                "coordinator {me} has lost its data directory: run `holdfast members replace {me}`"
+                "coordinator {me} has lost its data directory: run `{}`",
+                core.config.replace_command()
             ));
         }
         Ok(())

@@ -60,7 +60,7 @@ async fn revert_a_follower(store: LogStoreKind) {
         copy_disk(&mut cluster, reverted).await,
     );
     write_everywhere(&cluster, "a").await;
-    assert_eq!(dir_of(&cluster, reverted), old, "a restart is no reversion");
+    assert_eq!(dir_of(&cluster, reverted), old, "a restart is not a reversion");
     revert_disk(&mut cluster, reverted, &copy).await;
     cluster.restart(reverted).await.unwrap();
     wait_until_replaced(&cluster, reverted, old).await;

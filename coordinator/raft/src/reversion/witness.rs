@@ -112,7 +112,7 @@ impl LogWitness {
         }
     }
 
-    /// Forgets directories that are no members, so that a removed one is never told to join again.
+    /// Forgets directories that are not members, so that a removed one is never told to join again.
     pub(super) fn set_members(&mut self, voters: BTreeSet<u64>, dir_of: impl Fn(u64) -> Option<DirId>) {
         self.voters = voters;
         self.seen.retain(|id, seen| dir_of(*id) == Some(seen.dir));

@@ -77,6 +77,7 @@ fn alone(dir: &Path) -> (RaftConfig, std::net::TcpListener) {
         data_dir: dir.to_owned(),
         profile: TimingProfile::Fast,
         log_store: LogStoreKind::RaftLog,
+        setup: crate::MemberSetup::PeerList,
         snapshot_after_logs: 100,
         feature_level: holdfast_common::features::FEATURE_LEVEL,
         incarnation: Incarnation(1),

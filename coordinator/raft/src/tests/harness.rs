@@ -75,6 +75,8 @@ pub struct Cluster {
     store: LogStoreKind,
     /// Of the build with which coordinators start from now on.
     pub feature_level: u32,
+    /// Of the coordinators that start from now on.
+    pub setup: crate::MemberSetup,
 }
 
 fn bind() -> (TcpListener, MemberAddr) {
@@ -115,6 +117,7 @@ impl Cluster {
             initial,
             store,
             feature_level,
+            setup: crate::MemberSetup::PeerList,
         };
         // One more address than members, for one that joins.
         for id in 1..=initial + 1 {
@@ -156,6 +159,7 @@ impl Cluster {
             data_dir: self.dir(id),
             profile: TimingProfile::Standard,
             log_store: self.store,
+            setup: self.setup,
             snapshot_after_logs: 50,
             feature_level: self.feature_level,
             incarnation: Incarnation(u128::from(id.0)),

@@ -62,6 +62,7 @@ fn the_identity_is_read() {
         data_dir: dir.path().to_owned(),
         profile: TimingProfile::Standard,
         log_store: LogStoreKind::RaftLog,
+        setup: crate::MemberSetup::PeerList,
         snapshot_after_logs: 100,
         feature_level: holdfast_common::features::FEATURE_LEVEL,
         incarnation: Incarnation(1),

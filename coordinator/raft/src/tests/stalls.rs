@@ -133,6 +133,7 @@ async fn start(count: u64, dir: &std::path::Path) -> Vec<(RaftHandle, Stall)> {
             data_dir: dir.join(id.to_string()),
             profile: TimingProfile::Standard,
             log_store: LogStoreKind::RaftLog,
+            setup: crate::MemberSetup::PeerList,
             snapshot_after_logs: 100,
             feature_level: holdfast_common::features::FEATURE_LEVEL,
             incarnation: Incarnation(u128::from(id)),

@@ -108,7 +108,7 @@ fn open_process(_pid: i32) -> Option<OwnedFd> {
 /// Waits for all of them. False if one cannot be watched.
 async fn have_exited(processes: Vec<OwnedFd>) -> bool {
     for process in processes {
-        // It is no pipe, and is never read: this is tokio's safe way to wait for a descriptor.
+        // It is not a pipe, and is never read: this is tokio's safe way to wait for a descriptor.
         let Ok(process) = pipe::Receiver::from_owned_fd_unchecked(process) else {
             return false;
         };

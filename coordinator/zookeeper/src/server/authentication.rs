@@ -25,7 +25,7 @@ pub(super) enum SaslPhase {
 }
 
 impl ServerContext {
-    /// A wrong `digest` password is no error: it only gives an identity that no ACL names.
+    /// A wrong `digest` password is not an error: it only gives an identity that no ACL names.
     pub(super) fn add_auth(
         &mut self,
         connection: &mut ClientConnection,

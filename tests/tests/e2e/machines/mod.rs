@@ -185,6 +185,66 @@ fn a_cluster_grows_loses_machines_and_rotates_its_key_under_a_job() -> Result<()
 
 #[test]
 #[ignore = "needs root"]
+fn the_first_machine_founds_no_second_cluster_and_learns_of_its_replacement() -> Result<()> {
+    with_lan(&std::env::temp_dir(), "first-machine", |lan| {
+        let mut installer = Installer { lan, commands: 0 };
+        let first = installer.init()?;
+        let second = installer.join(&first, "join.token", "")?;
+        let third = installer.join(&first, "join.token", "")?;
+        lan.ask(&[&second, &third]);
+        let replace = format!("--replace {}", first.address);
+        let init = first.setup_arguments("init");
+        let coordinator = "coordinator --config holdfast-data/conf/holdfast.yaml";
+
+        // The disk is not mounted, and systemd or the user starts the machine.
+        first.kill_all()?;
+        let (mounted, unmounted) = (
+            first.home.join("holdfast-data/coordinator"),
+            first.home.join("disk"),
+        );
+        std::fs::rename(&mounted, &unmounted)?;
+        first.run(coordinator)?.expect_code(3)?.expect_text(&replace)?;
+        first.run(&init)?.expect_code(2)?.expect_text(&replace)?;
+
+        let successor = installer.join(&second, "join.token", &replace)?;
+        if mounted.exists() {
+            std::fs::remove_dir_all(&mounted)?;
+        }
+        std::fs::rename(&unmounted, &mounted)?;
+        let removed = first.run(coordinator)?.expect_code(5)?;
+        removed.expect_text("holdfast join")?;
+        ensure!(!removed.to_string().contains("holdfast members"), "{removed}");
+        first.run(&init)?.expect_code(1)?.expect_text("holdfast join")?;
+        first.set_up(&format!("join {} --token-file join.token", second.address))?;
+        lan.wait_members(
+            &[&second, &third, &successor],
+            &[&first, &second, &third, &successor],
+        )
+    })
+}
+
+#[test]
+#[ignore = "needs root"]
+fn a_first_machine_with_an_empty_disk_replaces_itself() -> Result<()> {
+    with_lan(&std::env::temp_dir(), "empty-disk", |lan| {
+        let mut installer = Installer { lan, commands: 0 };
+        let first = installer.init()?;
+        let second = installer.join(&first, "join.token", "")?;
+        let third = installer.join(&first, "join.token", "")?;
+        lan.ask(&[&second, &third]);
+        first.kill_all()?;
+        std::fs::remove_dir_all(first.home.join("holdfast-data/coordinator"))?;
+        first.set_up(&format!(
+            "join {} --token-file join.token --replace {}",
+            second.address, first.address
+        ))?;
+        let all = [&first, &second, &third];
+        lan.wait_members(&all, &all)
+    })
+}
+
+#[test]
+#[ignore = "needs root"]
 fn a_fixed_list_of_peers_needs_one_file_and_one_secret() -> Result<()> {
     with_lan(&std::env::temp_dir(), "fixed-list", |lan| {
         let hosts = [lan.add_host()?, lan.add_host()?, lan.add_host()?, lan.add_host()?];

@@ -19,13 +19,14 @@ fn network(dir: &std::path::Path, rpc: &str) -> Network {
         data_dir: dir.to_owned(),
         profile: TimingProfile::Standard,
         log_store: LogStoreKind::RaftLog,
+        setup: crate::MemberSetup::PeerList,
         snapshot_after_logs: 100,
         feature_level: holdfast_common::features::FEATURE_LEVEL,
         incarnation: Incarnation(1),
     });
     let factory = NetworkFactory {
         identity: Arc::new(IdentityFile::open(&config, DirId(1)).unwrap()),
-        peers: Arc::new(Peers::new(config.peers.clone())),
+        peers: Arc::new(Peers::new(config.peers.clone(), config.setup)),
         asked_for: Arc::default(),
         followers_have_clients: Arc::default(),
         term_starts: TermStarts::default(),

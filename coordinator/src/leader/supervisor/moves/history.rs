@@ -92,7 +92,7 @@ impl MoveHistory {
             .retain(|d| d.tried_in.is_none() || !is_undisturbed);
     }
 
-    /// The job begins to leave a worker. Further faults in the same attempt or on the same worker are no further try.
+    /// The job begins to leave a worker. Further faults in the same attempt or on the same worker do not count as tries.
     pub(super) fn record(&mut self, at_ms: u64, worker: Incarnation, tried_in: Option<AttemptId>) {
         self.departures
             .retain(|d| d.tried_in.is_some() || at_ms < d.at_ms + BLOCKED_MOVE_MS);
