@@ -134,6 +134,12 @@ async fn run_until(
     let relay = ResultRelay::default();
     let routes = tonic::service::Routes::new(hub.service()).add_service(relay.service());
     let is_rpc_on_loopback = is_on_loopback(&rpc);
+    if is_rpc_on_loopback && !settings.is_rpc_advertised_on_loopback() {
+        tracing::warn!(
+            "the RPC port listens only on loopback, so other machines cannot connect without a proxy; check '{}'",
+            options::JOBMANAGER_BIND_HOST.info.key
+        );
+    }
     let tunnel_exit = RestTunnelExit::new(
         &settings.raft.cluster_name,
         rest.as_ref().and_then(|listener| listener.local_addr().ok()),

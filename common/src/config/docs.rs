@@ -34,10 +34,12 @@ defaults for the jobs that are submitted to it; a job keeps the settings with wh
 started one by one need three more keys:
 
 ```yaml
-high-availability.raft.id: 1                  # a different id on each coordinator; none on workers
+security.key-file: /etc/holdfast/join.token   # from `holdfast key create DIR`
 high-availability.raft.peers: 1@host-1:6123,2@host-2:6123,3@host-3:6123
 execution.checkpointing.dir: s3://bucket/dir  # unless the file has state.checkpoints.dir
 ```
+
+Flink's stock file sets its addresses and bind hosts to `localhost`. For several machines, delete those lines.
 
 | in the file | in Holdfast |
 |---|---|
