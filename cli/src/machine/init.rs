@@ -149,7 +149,8 @@ fn check_repeat(
     } else if before.cluster_id.is_some() && !has_run {
         format!(
             "this machine has founded a cluster, but {data_dir} has lost its data. Mount it, or run `holdfast join OTHER_HOST \
-             --token-file join.token --replace {}`. For a new cluster, remove the generated lines of {path}",
+             --token-file join.token --replace {}`. If most machines have lost theirs, remove the generated lines of {path}, run \
+             `holdfast init` here and `holdfast join` on the others, and then `holdfast recover`",
             before.host().unwrap_or_default()
         )
     } else if has_run && before.rpc()? != file.rpc()? {

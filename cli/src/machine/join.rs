@@ -240,8 +240,14 @@ impl MachineJoin<'_> {
 
     fn check_directory(&self, cluster: &MachinesOverview) -> Result<(), CliError> {
         let has_data = was_started(&self.before.coordinator_dir(&self.home));
+        let rpc = self.before.rpc().ok();
+        let mut members = cluster.members.iter();
+        let is_member = members
+            .any(|member| Some(member.id) == self.before.coordinator() && Some(&member.rpc) == rpc.as_ref());
         let is_foreign = match &self.before.cluster_id {
-            Some(id) => *id != cluster.cluster_id,
+            Some(id) if *id == cluster.cluster_id => false,
+            // A disaster recovery founds a cluster with the same key, and `recover` then changes that cluster's id.
+            Some(_) => !self.shares_a_key(&cluster.key_ids) || has_data && !is_member,
             None if has_data && !self.before.is_set_up() => true,
             None => self.local_keys.is_some() && !self.shares_a_key(&cluster.key_ids),
         };

@@ -281,3 +281,47 @@ fn a_fixed_list_of_peers_needs_one_file_and_one_secret() -> Result<()> {
         Running::start_endless(&lan.cluster)?.cancel(&lan.cluster)
     })
 }
+
+#[test]
+#[ignore = "needs root"]
+fn machines_recover_from_lost_disks_and_start_again_afterwards() -> Result<()> {
+    with_lan(&std::env::temp_dir(), "recovery", |lan| {
+        let mut installer = Installer { lan, commands: 0 };
+        let first = installer.init()?;
+        let second = installer.join(&first, "join.token", "")?;
+        let third = installer.join(&first, "join.token", "")?;
+        let job = Running::start_endless(&lan.cluster)?;
+        lan.cluster.wait_checkpoints(&job.id, 2)?;
+        let all = [&first, &second, &third];
+        all.iter().try_for_each(|host| host.kill_all())?;
+        for host in all {
+            std::fs::remove_dir_all(host.home.join("holdfast-data/coordinator"))?;
+        }
+
+        let settings = second.home.join("holdfast-data/conf/holdfast.yaml");
+        let text = std::fs::read_to_string(&settings)?;
+        let (own_lines, _) = text
+            .split_once("# Below this line")
+            .context("no generated lines")?;
+        std::fs::write(&settings, own_lines)?;
+        let init = format!("init --storage {}", lan.storage());
+        let join = format!(
+            "join {} --token-file holdfast-data/keys/join.token",
+            second.address
+        );
+        second.set_up(&init)?;
+        first.set_up(&join)?;
+        third.set_up(&join)?;
+        lan.ask(&all);
+        lan.wait_members(&all, &all)?;
+        second.run("recover")?.expect_code(0)?.expect_text("numbers")?;
+        lan.cluster.wait_checkpoints(&job.id, 2)?;
+
+        for (host, command) in [(&third, &join), (&second, &init)] {
+            host.kill_all()?;
+            host.set_up(command)?;
+            lan.wait_members(&all, &all)?;
+        }
+        job.raw.wait_growth(SOON).map(drop)
+    })
+}
