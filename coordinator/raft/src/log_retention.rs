@@ -21,6 +21,8 @@ const FREE_BYTES_WANTED: u64 = 256 << 20;
 /// A follower loses its stream only for a log of this size. Below it, little space would be won.
 const WORTH_A_SNAPSHOT_BYTES: u64 = 64 << 20;
 const CHECK_INTERVAL: Duration = Duration::from_millis(250);
+/// While a large log waits for its purge. On a fast disk, it grows by 100 MB in one [`CHECK_INTERVAL`].
+const PURGE_CHECK_INTERVAL: Duration = Duration::from_millis(25);
 
 #[derive(Debug, Clone, Copy, Default)]
 pub(crate) struct DiskUsage {
@@ -58,7 +60,7 @@ pub(crate) async fn run(core: Weak<RaftCore>) {
     // The entry up to which the last check has asked for a purge.
     let mut asked = None;
     loop {
-        {
+        let interval = {
             let Some(core) = core.upgrade() else { return };
             let log_dir = log_dir_of(&core.config.data_dir, core.config.log_store);
             let Ok(usage) = holdfast_runtime::blocking(move || DiskUsage::measure(&log_dir)).await else {
@@ -76,8 +78,12 @@ pub(crate) async fn run(core: Weak<RaftCore>) {
             if usage.log_bytes > log_bytes_max || usage.is_short_of_space() {
                 asked = purge_to_snapshot(&core).await;
             }
-        }
-        tokio::time::sleep(CHECK_INTERVAL).await;
+            match asked.is_some() && usage.log_bytes > log_bytes_max {
+                true => PURGE_CHECK_INTERVAL,
+                false => CHECK_INTERVAL,
+            }
+        };
+        tokio::time::sleep(interval).await;
     }
 }
 
