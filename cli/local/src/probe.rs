@@ -222,18 +222,25 @@ mod tests {
     fn a_probe_sees_a_stall() {
         let time = Timebase::new();
         // Requests 21 to 60 fail.
-        let probe =
+        let mut probe =
             OpenLoopProbe::on_thread(
                 time,
                 SCHEDULE,
                 || |number| async move { !(21..=60).contains(&number) },
             );
-        while time.now() < 500_000 {
-            std::thread::sleep(Duration::from_millis(10));
+        while !probe.since(0).iter().any(|sample| sample.number > 60) {
+            std::thread::sleep(SCHEDULE.interval);
         }
-        let gap_us = probe.longest_gap_us(0, 450_000);
-        assert!((195_000..400_000).contains(&gap_us), "{gap_us}");
-        assert!(probe.first_success(350_000).is_some());
+        probe.stop();
+        let mut samples = probe.since(0);
+        samples.sort_by_key(|sample| sample.number);
+        // A late timer moves when a request ends, but not when it was due.
+        for (number, sample) in (1..).zip(&samples) {
+            assert_eq!((sample.number, sample.ok), (number, !(21..=60).contains(&number)));
+            let due_us = samples[0].sent + 5000 * (number as i64 - 1);
+            assert!(sample.sent.abs_diff(due_us) <= 1, "{sample:?}");
+        }
+        assert!(probe.first_success(samples[20].sent) >= Some(samples[60].sent));
     }
 
     #[tokio::test]
