@@ -99,6 +99,31 @@ pub struct CoordinatorArgs {
     /// For `drill slow-disk` only: delay every sync of the Raft log by the milliseconds in this file
     #[arg(long, value_name = "FILE", hide = true)]
     pub drill_sync_delay_file: Option<PathBuf>,
+    /// For `drill --job` only
+    #[command(flatten)]
+    pub fixtures: FixtureFlags,
+}
+
+/// The arguments of `worker`.
+#[derive(Debug, Args)]
+pub struct WorkerArgs {
+    /// The configuration
+    #[command(flatten)]
+    pub process: ProcessArgs,
+    /// For `drill --job` only
+    #[command(flatten)]
+    pub fixtures: FixtureFlags,
+}
+
+/// The hidden flags with which `drill --job` replaces the connectors of its coordinators and workers.
+#[derive(Debug, Default, Args)]
+pub struct FixtureFlags {
+    /// Read and write all tables as the files of the run in this directory
+    #[arg(long, value_name = "DIR", hide = true, requires = "drill_process")]
+    pub drill_fixtures: Option<PathBuf>,
+    /// The name by which that run cuts this process off from its tables
+    #[arg(long, value_name = "NAME", hide = true, requires = "drill_fixtures")]
+    pub drill_process: Option<String>,
 }
 
 /// The arguments of every server process.

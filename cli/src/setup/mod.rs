@@ -6,8 +6,11 @@ pub mod logging;
 pub mod signals;
 pub mod zoo_cfg;
 
+use crate::args::FixtureFlags;
+use crate::error::CliError;
 use holdfast_agent::inspect::ConnectorRegistry;
 use holdfast_common::config::Configuration;
+use holdfast_fixtures::{FixtureRegistry, FixtureRun};
 use std::sync::Arc;
 
 /// All connectors, with the storage keys of a configuration.
@@ -17,10 +20,40 @@ pub fn connectors(config: &Configuration) -> Arc<dyn ConnectorRegistry> {
     holdfast_agent::inspect::with_savepoints(holdfast_connectors::registry_with(config), stores)
 }
 
+/// The connectors of a coordinator or a worker: the real ones, unless the process belongs to a `drill --job`.
+///
+/// # Errors
+/// If the flags name no run. The process must not go on with the real connectors then.
+pub fn server_connectors(
+    config: &Configuration,
+    flags: &FixtureFlags,
+) -> Result<Arc<dyn ConnectorRegistry>, CliError> {
+    let real = connectors(config);
+    let Some(dir) = &flags.drill_fixtures else {
+        return Ok(real);
+    };
+    let run = FixtureRun::open(dir).map_err(|error| CliError::invalid(error).context("--drill-fixtures"))?;
+    tracing::warn!(run = %dir.display(), "this process belongs to a drill, and its connectors are replaced by files");
+    let process = flags.drill_process.as_deref().unwrap_or_default();
+    Ok(Arc::new(FixtureRegistry::new(real, run, process)))
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
     use holdfast_dataflow::graph::TableSpec;
+
+    #[test]
+    fn a_process_of_a_drill_does_not_start_without_its_run() {
+        let dir = tempfile::tempdir().expect("a temporary directory");
+        let flags = FixtureFlags {
+            drill_fixtures: Some(dir.path().to_owned()),
+            drill_process: Some("worker-1".to_owned()),
+        };
+        assert!(server_connectors(&Configuration::new(), &flags).is_err());
+        FixtureRun::create(dir.path(), dir.path()).expect("a run");
+        assert!(server_connectors(&Configuration::new(), &flags).is_ok());
+    }
 
     #[test]
     fn errors_list_the_connector_savepoint_with_the_others() {

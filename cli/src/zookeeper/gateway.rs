@@ -32,7 +32,7 @@ pub(super) fn gateway(args: &GatewayArgs) -> Result<Exit, CliError> {
              pass --port for a plain port that every user of this machine can reach",
         ));
     }
-    server::run(ServerRole::Gateway, &loaded, &[], None)
+    server::run(ServerRole::Gateway, &loaded, &[], None, &Default::default())
 }
 
 /// The `-D` flags, followed by those that the other flags stand for.
