@@ -2,12 +2,13 @@
 
 use crate::artifacts::{FetchArtifact, file_name, sha256_of};
 use crate::config::RunnerConfig;
-use crate::host::RunnerHost;
+use crate::host::{JobCode, RunnerHost};
 use crate::zip::zip_directory;
 use bytes::Bytes;
 use holdfast_common::limits::RUNNER_START_TIMEOUT;
 use holdfast_dataflow::udf::{
-    Artifact, ArtifactKind, CallDescription, DescribeRequest, FunctionResolver, UdfError, UdfErrorKind,
+    Artifact, ArtifactKind, CallDescription, DescribeRequest, FunctionResolver, FunctionRuntime, UdfError,
+    UdfErrorKind,
 };
 use holdfast_runtime::{BoxFuture, io_pool};
 use parking_lot::Mutex;
@@ -119,6 +120,36 @@ impl LocalResolver {
             has_runners: AtomicBool::new(false),
         }
     }
+
+    /// The functions of a job that runs in this process; `None` if it calls none.
+    #[must_use]
+    pub fn deploy(&self, code: JobCode) -> Option<Arc<dyn FunctionRuntime>> {
+        self.has_runners
+            .fetch_or(!code.calls.is_empty(), Ordering::Relaxed);
+        self.host.deploy(code, self.fetch())
+    }
+
+    /// The content of a file that it has read.
+    #[must_use]
+    pub fn content(&self, artifact: &Artifact) -> Option<Bytes> {
+        self.contents.lock().get(&artifact.sha256).cloned()
+    }
+
+    fn fetch(&self) -> FetchArtifact {
+        let contents = Arc::clone(&self.contents);
+        Arc::new(
+            move |artifact: Artifact| -> BoxFuture<'static, Result<Bytes, UdfError>> {
+                let bytes = contents.lock().get(&artifact.sha256).cloned().ok_or_else(|| {
+                    let message = format!(
+                        "artifact '{}' is stored in a cluster; name its local file in the script",
+                        artifact.name
+                    );
+                    UdfError::new(UdfErrorKind::MissingArtifact, message)
+                });
+                Box::pin(std::future::ready(bytes))
+            },
+        )
+    }
 }
 
 impl FunctionResolver for LocalResolver {
@@ -133,19 +164,7 @@ impl FunctionResolver for LocalResolver {
     }
 
     fn describe(&self, request: &DescribeRequest) -> Result<CallDescription, UdfError> {
-        let contents = Arc::clone(&self.contents);
-        let fetch: FetchArtifact = Arc::new(
-            move |artifact: Artifact| -> BoxFuture<'static, Result<Bytes, UdfError>> {
-                let bytes = contents.lock().get(&artifact.sha256).cloned().ok_or_else(|| {
-                    let message = format!(
-                        "artifact '{}' is stored in a cluster; name its local file in the script",
-                        artifact.name
-                    );
-                    UdfError::new(UdfErrorKind::MissingArtifact, message)
-                });
-                Box::pin(std::future::ready(bytes))
-            },
-        );
+        let fetch = self.fetch();
         self.has_runners.store(true, Ordering::Relaxed);
         let (host, request) = (self.host.clone(), request.clone());
         // Each step of a description has a timeout of its own.

@@ -48,8 +48,7 @@ mod rejections;
 pub mod remap;
 mod restore;
 mod slot;
-#[cfg(feature = "testing")]
-pub(crate) mod stepped;
+pub mod stepped;
 mod task;
 mod thread_loads;
 mod watermark_alignment;

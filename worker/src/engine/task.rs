@@ -209,6 +209,12 @@ impl StreamTask {
         matches!(self.head, TaskInput::Source(..))
     }
 
+    /// The event time that its input has reached.
+    #[must_use]
+    pub fn watermark_ms(&self) -> i64 {
+        self.watermark_ms
+    }
+
     /// The units of work in one of its turns. Each channel gets one, because their batches are smaller than a source's.
     #[must_use]
     pub fn polls_per_step(&self) -> usize {

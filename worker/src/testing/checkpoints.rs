@@ -39,7 +39,7 @@ impl TestHarness {
         self.last = checkpoint;
         self.attempt()?.broadcast(|| Mail::Trigger(checkpoint));
         let tasks = self.attempt()?.tasks();
-        self.until("a checkpoint", |job| job.captured.len() == tasks)
+        self.until("a checkpoint", |job| job.progress.captured.len() == tasks)
     }
 
     /// Writes that state. `is_inline` decides for each task whether its tables go into its part, and not into runs.
@@ -50,7 +50,7 @@ impl TestHarness {
     ) -> Result<(), HarnessError> {
         let checkpoint = self.last;
         let mut vertices: BTreeMap<VertexId, VertexRestore> = BTreeMap::new();
-        for (vertex, subtask, state) in std::mem::take(&mut self.captured) {
+        for (vertex, subtask, state) in std::mem::take(&mut self.progress.captured) {
             let inline_bytes_max = if is_inline(self) { usize::MAX } else { 0 };
             let parts = vertices.entry(vertex).or_default();
             parts.old_parallelism += 1;
@@ -69,7 +69,7 @@ impl TestHarness {
             });
             self.checkpoint_script.clone_from(&self.script);
             self.checkpoint_history.clone_from(&self.history);
-            for committable in self.prepared.drain(..) {
+            for (_, committable) in self.progress.prepared.drain(..) {
                 self.committed
                     .extend(String::from_utf8(committable.data)?.lines().map(str::to_owned));
             }

@@ -19,30 +19,27 @@ pub use checkpoints::TestCheckpointOutcome;
 pub use example::Example;
 pub use savepoints::TestSavepoint;
 
-use crate::engine::stepped::{SteppedAttempt, SteppedServices};
-use crate::engine::{CapturedState, EngineEvent, ErrorHandling, RestoreState};
-use crate::flow::cell::Mail;
+pub(crate) use crate::engine::stepped::SeededCounter;
+use crate::engine::stepped::{SettableClock, SteppedAttempt, SteppedProgress, SteppedServices};
+use crate::engine::{ErrorHandling, RestoreState};
 use crate::state::retained::RetainedState;
 use crate::state::spill::SpillStoreFactory;
 use crate::state::table::ChunkSizes;
 use functions::{TestFunctions, resolve_functions};
-use holdfast_common::clock::{Clock, Random};
+use holdfast_common::CheckpointId;
+use holdfast_common::clock::Random;
 use holdfast_common::config::Configuration;
 use holdfast_common::config::options::{CHECKPOINT_INLINE, PLAN_LEVEL};
 use holdfast_common::features::FEATURE_LEVEL;
-use holdfast_common::keygroup::key_hash;
 use holdfast_common::loss::LossId;
-use holdfast_common::{CheckpointId, VertexId};
 use holdfast_dataflow::compatibility::UpdateHistory;
-use holdfast_dataflow::connector::Committable;
 use holdfast_dataflow::expr::RuntimeContext;
 use holdfast_dataflow::warnings::TaskWarning;
-use holdfast_proto::control::{TaskReport, TaskStatus};
+use holdfast_proto::control::TaskReport;
 use objects::InMemoryObjects;
 use spill::InMemoryStoreFactory;
 use std::error::Error;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicI64, AtomicU64, Ordering};
 use tables::{TestConnectors, TextTables};
 
 /// Any error of a job in the harness.
@@ -55,35 +52,6 @@ pub enum TestBackend {
     Named(&'static str),
     /// Spill stores in memory, beside which a table may keep this many bytes.
     Spilling(usize),
-}
-
-/// Numbers that follow from a seed.
-#[derive(Default)]
-pub(crate) struct SeededCounter(AtomicU64);
-
-/// A clock that is moved and set by hand.
-#[derive(Default)]
-struct SettableClock {
-    passed_ms: AtomicU64,
-    stepped_ms: AtomicI64,
-}
-
-impl Clock for SettableClock {
-    fn now_ms(&self) -> u64 {
-        self.passed_ms
-            .load(Ordering::Relaxed)
-            .saturating_add_signed(self.stepped_ms())
-    }
-
-    fn stepped_ms(&self) -> i64 {
-        self.stepped_ms.load(Ordering::Relaxed)
-    }
-}
-
-impl Random for SeededCounter {
-    fn next_u64(&self) -> u64 {
-        key_hash(&self.0.fetch_add(1, Ordering::Relaxed).to_le_bytes())
-    }
 }
 
 /// One job through its attempts.
@@ -107,11 +75,8 @@ pub struct TestHarness {
     clock: Arc<SettableClock>,
     random: Arc<SeededCounter>,
     attempt: Option<SteppedAttempt>,
-    finished: usize,
+    progress: SteppedProgress,
     last: CheckpointId,
-    /// What tasks have captured and prepared for the checkpoint that is in progress.
-    captured: Vec<(VertexId, u32, CapturedState)>,
-    prepared: Vec<Committable>,
     completed: Option<RestoreState>,
     /// Its snapshot storage.
     pub objects: Arc<InMemoryObjects>,
@@ -143,12 +108,10 @@ impl TestHarness {
             tables: Arc::default(),
             functions: TestFunctions::default(),
             clock: Arc::default(),
-            random: Arc::new(SeededCounter(AtomicU64::new(seed << 32))),
+            random: Arc::new(SeededCounter::new(seed)),
             attempt: None,
-            finished: 0,
+            progress: SteppedProgress::default(),
             last: CheckpointId(0),
-            captured: Vec::new(),
-            prepared: Vec::new(),
             completed: None,
             objects: Arc::default(),
             has_savepoints: false,
@@ -179,12 +142,12 @@ impl TestHarness {
 
     /// Moves processing time on.
     pub fn wait(&self, millis: u64) {
-        self.clock.passed_ms.fetch_add(millis, Ordering::Relaxed);
+        self.clock.advance(millis);
     }
 
     /// Sets the clock ahead or back, without time passing.
     pub fn step_clock(&self, millis: i64) {
-        self.clock.stepped_ms.fetch_add(millis, Ordering::Relaxed);
+        self.clock.step(millis);
     }
 
     /// Kills the attempt that runs, and starts one from the last complete checkpoint: on the same worker or, as the seed
@@ -200,9 +163,8 @@ impl TestHarness {
         backend: TestBackend,
         is_same_worker: bool,
     ) -> Result<(), HarnessError> {
-        (self.attempt, self.finished) = (None, 0);
-        self.captured.clear();
-        self.prepared.clear();
+        self.attempt = None;
+        self.progress = SteppedProgress::default();
         if !is_same_worker {
             self.retained = Arc::default();
         }
@@ -244,7 +206,7 @@ impl TestHarness {
             graph,
             SteppedServices {
                 registry: Arc::new(registry),
-                functions: Arc::new(self.functions.clone()),
+                functions: Some(Arc::new(self.functions.clone())),
                 runtime,
                 errors: ErrorHandling {
                     accepted_losses: self.accepted_losses.clone(),
@@ -313,36 +275,8 @@ impl TestHarness {
 
     fn step_task(&mut self, task: usize, turns: usize) -> Result<bool, HarnessError> {
         let worked = self.attempt()?.step(task, turns);
-        while let Some(event) = self.attempt()?.event() {
-            match event {
-                EngineEvent::TaskStatus {
-                    error: Some(error), ..
-                } => return Err(error.to_string().into()),
-                EngineEvent::TaskStatus { status, .. } => {
-                    self.finished += usize::from(status == TaskStatus::Finished)
-                }
-                EngineEvent::Snapshot {
-                    checkpoint,
-                    vertex,
-                    subtask,
-                    state,
-                    prepares,
-                    ..
-                } => {
-                    self.captured.push((vertex, subtask, state));
-                    for (sink_uid, prepare) in prepares {
-                        let committables = prepare()?;
-                        self.prepared.extend(committables.clone());
-                        let mail = Mail::Prepared {
-                            checkpoint,
-                            sink_uid,
-                            committables,
-                        };
-                        self.attempt()?.send_to(vertex, subtask, mail);
-                    }
-                }
-                other => return Err(format!("{other:?}").into()),
-            }
+        if let Some(attempt) = &self.attempt {
+            attempt.handle_events(&mut self.progress)?;
         }
         Ok(self.functions.take_has_worked() || worked)
     }
@@ -367,7 +301,7 @@ impl TestHarness {
     pub fn finish(mut self) -> Result<Vec<String>, HarnessError> {
         self.release_sources()?;
         let tasks = self.attempt()?.tasks();
-        self.until("the end", |job| job.finished == tasks)?;
+        self.until("the end", |job| job.progress.finished == tasks)?;
         self.checkpoint()?;
         Ok(self.committed)
     }

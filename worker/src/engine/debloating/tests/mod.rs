@@ -78,7 +78,7 @@ impl SlowJob {
         let services = SteppedServices {
             errors: crate::engine::ErrorHandling::default(),
             registry: parts.clone(),
-            functions: parts,
+            functions: Some(parts),
             runtime: RuntimeContext {
                 clock: simulation.clone(),
                 random: simulation.clone(),
