@@ -3,8 +3,9 @@
 compiles=true
 
 first_command=(cargo run --release -- up --job examples/flights.sql)
-partition_drill=(drill partition-leader --runs 3)
-failover_drill=(drill leader --runs 3)
+example_job=(--job examples/delays.sql --input examples/data/three-days)
+partition_drill=(drill partition "${example_job[@]}" --runs 1)
+failover_drill=(drill "leader,worker" "${example_job[@]}" --runs 3)
 
 readme_names_the_commands() {
     grep -F -- "${first_command[*]}" README.md && grep -F -- "cargo test ${test_options[*]}" README.md &&
@@ -24,8 +25,9 @@ run_first_command() {
 # What users time on their own cluster: nothing may be lost or duplicated, and a leader's death restarts nothing.
 # The slow cases fail by themselves if the cluster does not cope.
 drill() {
-    "$holdfast_release" "${failover_drill[@]}" --output json | tee "$results/drill.json" &&
-        grep -q '"tasks_restarted": *0\b' "$results/drill.json" && "$holdfast_release" "${partition_drill[@]}" &&
+    "$holdfast_release" "${failover_drill[@]}" && "$holdfast_release" "${partition_drill[@]}" &&
+        "$holdfast_release" drill leader --runs 1 --output json | tee "$results/drill.json" &&
+        grep -q '"tasks_restarted": *0\b' "$results/drill.json" &&
         "$holdfast_release" drill "$1" --runs 1 --report "$results/drill.html" && [ -s "$results/drill.html" ]
 }
 
@@ -38,7 +40,8 @@ run_commands() {
 
 slice() {
     run_commands "$(in_turn leader-graceful pause-leader follower worker worker-graceful worker-silent machine storage-outage \
-        rescale update blip slow-disk slow-network slow-worker)"
+        rescale update blip slow-disk slow-network slow-worker partition-minority partition-majority partition-bridge \
+        partition-one-way partition-workers)"
 }
 
 soak() {

@@ -1,7 +1,7 @@
 //! The command line of `holdfast`. It parses the arguments and dispatches to a command or a server.
 //!
-//! A module imports only those below it: `zookeeper`, `commands` and `server`, `shell`, `client`, `machine`, `setup`,
-//! `output`, `args`, `error`.
+//! A module imports only those below it: `zookeeper`, `commands` and `server`, `script_test`, `shell`, `client`, `machine`,
+//! `setup`, `output`, `args`, `error`.
 
 /// `eprintln!` that ignores a closed standard error. A panic would end the supervisor, and leave its cluster unsupervised.
 /// In a server, the line goes through the log's queue.
@@ -19,6 +19,7 @@ mod commands;
 mod error;
 mod machine;
 mod output;
+mod script_test;
 mod server;
 mod setup;
 mod shell;
@@ -112,6 +113,7 @@ async fn run(command: &CliCommand) -> Result<Exit, CliError> {
         CliCommand::Checkpoints(args) => jobs::checkpoints(args).await,
         CliCommand::Exceptions(args) => jobs::exceptions(args).await,
         CliCommand::Explain(args) => commands::explain::explain(args).await,
+        CliCommand::Test(args) => commands::test::test(args).await,
         CliCommand::State(command) => commands::state::state(command).await,
         CliCommand::Status(args) => commands::status::status(args).await,
         CliCommand::Top(args) => commands::top::top(args).await,

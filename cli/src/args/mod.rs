@@ -9,7 +9,9 @@ mod key;
 mod lifecycle;
 mod machine;
 mod monitoring;
+mod script;
 mod takeover;
+mod test;
 #[cfg(test)]
 mod tests;
 mod zookeeper;
@@ -23,7 +25,9 @@ pub use key::*;
 pub use lifecycle::*;
 pub use machine::*;
 pub use monitoring::*;
+pub use script::*;
 pub use takeover::*;
+pub use test::*;
 pub use zookeeper::*;
 
 use clap::{Args, Parser, Subcommand, ValueEnum};
@@ -69,7 +73,7 @@ pub enum CliCommand {
     /// Run one coordinator
     Coordinator(CoordinatorArgs),
     /// Run one worker
-    Worker(ProcessArgs),
+    Worker(WorkerArgs),
     /// Run a gateway for ZooKeeper's clients, or import or export the data tree
     #[command(name = "zookeeper", subcommand)]
     ZooKeeper(ZooKeeperCommand),
@@ -108,6 +112,8 @@ pub enum CliCommand {
     Exceptions(JobArgs),
     /// Show the plan of a script without running it
     Explain(ExplainArgs),
+    /// Run a script on input files without a cluster, and compare its sinks with expected rows
+    Test(TestArgs),
     /// Inspect savepoints and retained checkpoints
     #[command(subcommand)]
     State(StateCommand),
@@ -133,7 +139,7 @@ pub enum CliCommand {
     /// Validate a configuration, or list all configuration keys
     #[command(subcommand)]
     Config(ConfigCommand),
-    /// Inject faults into a cluster repeatedly, and measure the failover times
+    /// Inject faults while a job runs, check its rows, and measure the failover
     Drill(DrillArgs),
     /// Print the completion script for a shell
     Completions {

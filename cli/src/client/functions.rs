@@ -31,6 +31,8 @@ pub struct FunctionSources {
     savepoint: Option<String>,
     /// It keeps the files of earlier statements.
     local: Arc<OnceLock<Arc<LocalResolver>>>,
+    /// No cluster is asked, even if one runs.
+    is_offline: bool,
 }
 
 impl FunctionSources {
@@ -52,6 +54,17 @@ impl FunctionSources {
             statements: statements.collect(),
             savepoint: setting_of(flags, RECOVERY_PATH.info.key).map(|path| absolute(&path)),
             local: Arc::default(),
+            is_offline: false,
+        }
+    }
+
+    /// Leaves all questions to this resolver.
+    #[must_use]
+    pub(super) fn offline(self, resolver: Arc<LocalResolver>) -> Self {
+        Self {
+            local: Arc::new(OnceLock::from(resolver)),
+            is_offline: true,
+            ..self
         }
     }
 
@@ -61,7 +74,11 @@ impl FunctionSources {
         target: &ClusterTarget,
         read: impl FnOnce(Arc<dyn FunctionResolver>) -> T + Send + 'static,
     ) -> Result<T, CliError> {
-        let Some(client) = running_cluster(target).await? else {
+        let cluster = match self.is_offline {
+            true => None,
+            false => running_cluster(target).await?,
+        };
+        let Some(client) = cluster else {
             let config = RunnerConfig::from_configuration(&crate::setup::config::load(None, &[])?.config)?;
             let local = Arc::clone(self.local.get_or_init(|| Arc::new(LocalResolver::new(config))));
             return tokio::task::spawn_blocking(move || read(local))
@@ -126,6 +143,23 @@ fn local_location(working_dir: Option<&Path>, location: &str) -> String {
         Some(directory) => directory.join(location).display().to_string(),
         None => location.to_owned(),
     }
+}
+
+/// Uploads a file, unless the cluster has it.
+///
+/// # Errors
+/// If the cluster refuses it, or does not respond.
+pub async fn store_artifact(client: &RestClient, artifact: &Artifact, body: Bytes) -> Result<(), RestError> {
+    let path = format!("/v1/artifacts/{}", artifact.sha256);
+    let check = RestRequest::get(format!("{path}?bytes={}", artifact.bytes)).long(ARTIFACT_REQUEST_DEADLINE);
+    let stored = match client.call(&check).await {
+        Err(RestError::Rejected { status, .. }) if status == StatusCode::NOT_FOUND => {
+            let put = RestRequest::new(Method::PUT, path, Idempotency::Idempotent).body(body);
+            client.call(&put.long(ARTIFACT_REQUEST_DEADLINE)).await
+        }
+        checked => checked,
+    };
+    stored.map(drop)
 }
 
 struct ClusterFunctions {
@@ -194,18 +228,8 @@ impl ClusterFunctions {
 
     async fn upload(&self, kind: ArtifactKind, location: &str) -> Result<Artifact, UdfError> {
         let (artifact, body) = self.read(kind, location).await?;
-        let path = format!("/v1/artifacts/{}", artifact.sha256);
-        let check =
-            RestRequest::get(format!("{path}?bytes={}", artifact.bytes)).long(ARTIFACT_REQUEST_DEADLINE);
-        let stored = match self.client.call(&check).await {
-            Err(RestError::Rejected { status, .. }) if status == StatusCode::NOT_FOUND => {
-                let put =
-                    RestRequest::new(Method::PUT, path, Idempotency::Idempotent).body(Bytes::from(body));
-                self.client.call(&put.long(ARTIFACT_REQUEST_DEADLINE)).await
-            }
-            checked => checked,
-        };
-        stored.map(|_| artifact).map_err(|error| {
+        let stored = store_artifact(&self.client, &artifact, body.into()).await;
+        stored.map(|()| artifact).map_err(|error| {
             let UdfError { kind, message } = request_failed(error);
             UdfError::new(kind, format!("cannot upload '{location}': {message}"))
         })

@@ -14,6 +14,7 @@ macro_rules! embedded {
 
 static FILES: &[(&str, &[u8])] = &[
     embedded!("examples/flights.sql"),
+    embedded!("examples/delays.sql"),
     embedded!("examples/endless.sql"),
     embedded!("examples/cdc/postgres.sh"),
     embedded!("examples/cdc/totals.sql"),
@@ -39,6 +40,56 @@ static FILES: &[(&str, &[u8])] = &[
     embedded!("examples/nexmark.sql"),
     embedded!("examples/data/README.md"),
     embedded!("examples/data/flights-2013.csv.gz"),
+    embedded!("examples/data/three-days/flights.csv"),
+    embedded!("examples/tests/cdc/totals/expected/totals.csv"),
+    embedded!("examples/tests/cdc/totals/orders.csv"),
+    embedded!("examples/tests/delays/late-flight/expected/carriers.csv"),
+    embedded!("examples/tests/delays/late-flight/expected/hourly.csv"),
+    embedded!("examples/tests/delays/late-flight/flights.csv"),
+    embedded!("examples/tests/delays/out-of-order/expected/carriers.csv"),
+    embedded!("examples/tests/delays/out-of-order/expected/hourly.csv"),
+    embedded!("examples/tests/delays/out-of-order/flights.csv"),
+    embedded!("examples/tests/endless/expected/sales.csv"),
+    embedded!("examples/tests/endless/orders.csv"),
+    embedded!("examples/tests/flights/expected/departures.csv"),
+    embedded!("examples/tests/flights/flights.csv"),
+    embedded!("examples/tests/functions/java/expected/routes.csv"),
+    embedded!("examples/tests/functions/java/flights.csv"),
+    embedded!("examples/tests/functions/python/expected/distances.csv"),
+    embedded!("examples/tests/functions/python/flights.csv"),
+    embedded!("examples/tests/kafka/filter/expected/heavy_parcels.csv"),
+    embedded!("examples/tests/kafka/filter/parcels.csv"),
+    embedded!("examples/tests/kafka/interval-join/expected/paid_orders.csv"),
+    embedded!("examples/tests/kafka/interval-join/orders.csv"),
+    embedded!("examples/tests/kafka/interval-join/payments.csv"),
+    embedded!("examples/tests/kafka/last-row/expected/last_positions.csv"),
+    embedded!("examples/tests/kafka/last-row/positions.csv"),
+    embedded!("examples/tests/kafka/lookup/doors.csv"),
+    embedded!("examples/tests/kafka/lookup/expected/entries.csv"),
+    embedded!("examples/tests/kafka/lookup/staff.csv"),
+    embedded!("examples/tests/kafka/nested/baskets.jsonl"),
+    embedded!("examples/tests/kafka/nested/expected/basket_lines.csv"),
+    embedded!("examples/tests/kafka/sessions/clicks.csv"),
+    embedded!("examples/tests/kafka/sessions/expected/visits.csv"),
+    embedded!("examples/tests/kafka/to-files/expected/ride_files.csv"),
+    embedded!("examples/tests/kafka/to-files/rides.csv"),
+    embedded!("examples/tests/kafka/to-postgres/expected/toll_minutes.csv"),
+    embedded!("examples/tests/kafka/to-postgres/tolls.csv"),
+    embedded!("examples/tests/kafka/top-three/expected/charts.csv"),
+    embedded!("examples/tests/kafka/top-three/plays.csv"),
+    embedded!("examples/tests/kafka/totals/expected/show_days.csv"),
+    embedded!("examples/tests/kafka/totals/tickets.csv"),
+    embedded!("examples/tests/kafka/two-jobs/expected/countries.csv"),
+    embedded!("examples/tests/kafka/two-jobs/expected/failures.csv"),
+    embedded!("examples/tests/kafka/two-jobs/logins.csv"),
+    embedded!("examples/tests/kafka/two-sinks/climate.csv"),
+    embedded!("examples/tests/kafka/two-sinks/expected/alarms.csv"),
+    embedded!("examples/tests/kafka/two-sinks/expected/hours.csv"),
+    embedded!("examples/tests/kafka/wide-table/bikes.csv"),
+    embedded!("examples/tests/kafka/wide-table/expected/repairs_wide.csv"),
+    embedded!("examples/tests/kafka/wide-table/repairs.csv"),
+    embedded!("examples/tests/kafka/window/expected/meter_minutes.csv"),
+    embedded!("examples/tests/kafka/window/meter_readings.csv"),
 ];
 
 /// `example`.
@@ -51,6 +102,7 @@ pub fn example(dir: &Path) -> Result<Exit, CliError> {
         "wrote the examples and their data. Run the first in {} with:\n\n    holdfast up --job examples/flights.sql\n\n\
          Or follow the changes of a PostgreSQL table with:\n\n    sh examples/cdc/postgres.sh\n    \
          holdfast up --job examples/cdc/totals.sql\n\n\
+         Or test a script without a cluster:\n\n    holdfast test examples/delays.sql examples/tests/delays\n\n\
          examples/functions has user-defined functions in Java and Python.\n",
         std::path::absolute(dir).as_deref().unwrap_or(dir).display()
     ));
@@ -83,14 +135,14 @@ mod tests {
     use super::*;
 
     #[test]
-    fn every_example_script_is_carried() {
+    fn every_example_script_and_test_is_carried() {
         let root = Path::new(env!("CARGO_MANIFEST_DIR")).join("..");
         let mut paths = vec![root.join("examples")];
         while let Some(path) = paths.pop() {
             if path.is_dir() {
                 paths.extend(path.read_dir().unwrap().map(|entry| entry.unwrap().path()));
             } else if path.extension().is_some_and(|extension| {
-                ["sql", "sh", "java", "py"]
+                ["sql", "sh", "java", "py", "csv", "jsonl"]
                     .iter()
                     .any(|source| extension == *source)
             }) {

@@ -24,6 +24,7 @@ pub mod sql;
 pub mod state;
 pub mod status;
 pub mod takeover;
+pub mod test;
 mod timeline;
 pub mod top;
 pub mod up;

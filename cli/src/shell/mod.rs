@@ -12,6 +12,6 @@ pub mod prompt;
 mod query;
 mod runner;
 mod screen;
-mod tableau;
+pub mod tableau;
 
 pub use runner::{AfterSubmit, RunningJobs, ScriptRunner};

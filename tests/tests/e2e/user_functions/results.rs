@@ -165,6 +165,15 @@ fn the_examples_run(cluster: &Cluster) -> Result<()> {
             lines.iter().filter(|line| line.ends_with(ending)).count(),
         );
         ensure!(counts == (336_776, 11_262), "{sink} has {counts:?} rows");
+        let mut args = vec![
+            "test".to_owned(),
+            format!("examples/functions/{language}.sql"),
+            format!("examples/tests/functions/{language}"),
+        ];
+        let settings = functions::settings(None).into_iter();
+        args.extend(settings.map(|(key, value)| format!("-D{key}={value}")));
+        let args: Vec<&str> = args.iter().map(String::as_str).collect();
+        binary::run(cluster.home(), &args, JVM_DEADLINE)?.expect_code(0)?;
     }
     Ok(())
 }
