@@ -3,9 +3,9 @@
 use crate::cli::Total;
 use crate::plan::Mode;
 use crate::runner::Runner;
-use crate::seed::Stream;
 use anyhow::{Context, Result, ensure};
 use clap::Args;
+use holdfast_drill::seed::Stream;
 use nix::sys::signal::Signal;
 use reqwest::Method;
 use std::sync::atomic::{AtomicBool, Ordering};

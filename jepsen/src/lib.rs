@@ -22,7 +22,6 @@ pub mod platform;
 pub mod report;
 mod resources;
 pub mod runner;
-pub mod seed;
 mod sinks;
 mod slow;
 mod stateful;

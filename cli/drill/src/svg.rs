@@ -1,16 +1,24 @@
-//! Charts as SVG text: distributions, and marks on a time axis. Pure; they refer to no external resource.
+//! Writes the charts and pages of drills, the fault harness and the benchmarks. Pure; they refer to no external resource.
+//!
+//! Every function appends to a text. Labels, tooltips and cells are escaped here, and an empty tooltip is left out. `style` is a
+//! list of SVG attributes, such as `fill='#888'`, and must not contain a user's text.
 
-use std::fmt::Write;
+use std::fmt::{Arguments, Write};
 
 /// Colours that differ for most eyes (Okabe and Ito), in the order in which series take them.
 pub const COLOURS: [&str; 8] = [
     "#0072b2", "#d55e00", "#009e73", "#cc79a7", "#e69f00", "#56b4e9", "#8c6d31", "#555555",
 ];
 const WIDTH: f64 = 760.0;
-const LEFT: f64 = 64.0;
+const LEFT: f64 = 154.0;
 const RIGHT: f64 = 16.0;
 const PLOT_HEIGHT: f64 = 180.0;
 const STRIP_HEIGHT: f64 = 16.0;
+const PAGE_STYLE: &str = "body{font:14px/1.5 sans-serif;max-width:68em;margin:2em auto;padding:0 1em;color:#222}\
+table{border-collapse:collapse;margin:1em 0;display:block;overflow-x:auto}\
+td,th{padding:.15em .8em;text-align:left;vertical-align:top;border-bottom:1px solid #ddd;white-space:pre-wrap}\
+.figures td+td,.figures th+th{text-align:right}figure{margin:1em 0;overflow-x:auto}details{margin:.5em 0}\
+summary{cursor:pointer}pre{background:#f4f4f4;padding:.6em;white-space:pre-wrap}";
 
 /// Samples of one thing.
 #[derive(Debug, Clone)]
@@ -19,13 +27,53 @@ pub struct ChartSeries {
     pub samples: Vec<f64>,
 }
 
-/// Escapes text for HTML and SVG.
+/// Escapes text for HTML and SVG. Control characters, which XML forbids, are spelled out.
 #[must_use]
 pub fn escape(text: &str) -> String {
-    text.replace('&', "&amp;")
-        .replace('<', "&lt;")
-        .replace('>', "&gt;")
-        .replace('"', "&quot;")
+    let mut escaped = String::with_capacity(text.len());
+    for character in text.chars() {
+        match character {
+            '&' => escaped.push_str("&amp;"),
+            '<' => escaped.push_str("&lt;"),
+            '>' => escaped.push_str("&gt;"),
+            '"' => escaped.push_str("&quot;"),
+            '\n' | '\t' => escaped.push(character),
+            _ if character.is_control() => escaped.extend(character.escape_default()),
+            _ => escaped.push(character),
+        }
+    }
+    escaped
+}
+
+/// An HTML page around `body`, with `css` after the rules that all pages share.
+#[must_use]
+pub fn page(title: &str, css: &str, body: &str) -> String {
+    format!(
+        "<!doctype html><html lang=\"en\"><head><meta charset=\"utf-8\">\
+         <meta name=\"viewport\" content=\"width=device-width\"><title>{}</title>\
+         <style>{PAGE_STYLE}{css}</style></head><body>{body}</body></html>\n",
+        escape(title)
+    )
+}
+
+/// An HTML table. The class `figures` aligns all columns but the first to the right.
+pub fn table<R: AsRef<[String]>>(
+    html: &mut String,
+    class: &str,
+    headers: &[&str],
+    rows: impl IntoIterator<Item = R>,
+) {
+    let _ = write!(html, "<table class=\"{class}\"><tr>");
+    for header in headers {
+        let _ = write!(html, "<th>{}</th>", escape(header));
+    }
+    for row in rows {
+        html.push_str("</tr><tr>");
+        for cell in row.as_ref() {
+            let _ = write!(html, "<td>{}</td>", escape(cell));
+        }
+    }
+    html.push_str("</tr></table>");
 }
 
 /// An axis from `low` to `high` over a width in pixels.
@@ -52,19 +100,22 @@ impl ChartAxis {
         }
     }
 
+    /// A logarithmic axis between two positive values, from `left` pixels on.
+    #[must_use]
+    pub fn logarithmic(low: f64, high: f64, left: f64, width: f64) -> Self {
+        Self {
+            log: true,
+            ..Self::linear(low, high, left, width)
+        }
+    }
+
     /// One that holds all samples: from 0, or logarithmic where they span more than a factor of 30.
     #[must_use]
     pub fn fitting(samples: impl Iterator<Item = f64> + Clone, left: f64, width: f64) -> Self {
         let high = samples.clone().fold(0.0, f64::max);
         let low = samples.filter(|s| *s > 0.0).fold(f64::INFINITY, f64::min);
         if high > low * 30.0 && low.is_finite() {
-            return Self {
-                low: low.max(0.1) / 1.2,
-                high: high * 1.2,
-                log: true,
-                left,
-                width,
-            };
+            return Self::logarithmic(low.max(0.1) / 1.2, high * 1.2, left, width);
         }
         Self::linear(0.0, if high > 0.0 { high * 1.08 } else { 1.0 }, left, width)
     }
@@ -128,16 +179,112 @@ pub fn number(value: f64) -> String {
     text.strip_suffix(".0").map_or(text.clone(), str::to_owned)
 }
 
+fn element(svg: &mut String, tag: &str, geometry: Arguments<'_>, style: &str, tooltip: &str) {
+    let _ = match tooltip {
+        "" => write!(svg, "<{tag} {geometry} {style}/>"),
+        _ => write!(
+            svg,
+            "<{tag} {geometry} {style}><title>{}</title></{tag}>",
+            escape(tooltip)
+        ),
+    };
+}
+
+/// A text whose baseline is at `y`.
+pub fn text(svg: &mut String, (x, y): (f64, f64), style: &str, text: &str) {
+    let _ = write!(svg, "<text x='{x:.1}' y='{y:.0}' {style}>{}</text>", escape(text));
+}
+
+/// The name of a lane or a value, centred on `y`, that ends just before the plot's `left` edge.
+pub fn label(svg: &mut String, (left, y): (f64, f64), name: &str) {
+    text(svg, (left - 8.0, y + 4.0), "text-anchor='end'", name);
+}
+
+/// A circle around a point.
+pub fn dot(svg: &mut String, (x, y): (f64, f64), radius: f64, style: &str, tooltip: &str) {
+    element(
+        svg,
+        "circle",
+        format_args!("cx='{x:.1}' cy='{y:.0}' r='{radius}'"),
+        style,
+        tooltip,
+    );
+}
+
+/// A cross around a point.
+pub fn cross(svg: &mut String, (x, y): (f64, f64), radius: f64, style: &str) {
+    let side = 2.0 * radius;
+    let strokes =
+        format_args!("d='M{x:.1} {y:.0}m-{radius} -{radius}l{side} {side}m0 -{side}l-{side} {side}'");
+    element(svg, "path", strokes, style, "");
+}
+
+/// A rectangle. It is at least one pixel wide, so that a short interval stays visible.
+pub fn bar(
+    svg: &mut String,
+    (left, right): (f64, f64),
+    (top, bottom): (f64, f64),
+    style: &str,
+    tooltip: &str,
+) {
+    let (width, height) = ((right - left).max(1.0), bottom - top);
+    let geometry = format_args!("x='{left:.1}' y='{top:.1}' width='{width:.1}' height='{height:.1}'");
+    element(svg, "rect", geometry, style, tooltip);
+}
+
+/// A horizontal line.
+pub fn horizontal(svg: &mut String, (left, right): (f64, f64), y: f64, style: &str) {
+    element(
+        svg,
+        "path",
+        format_args!("d='M{left:.0} {y:.0}H{right:.0}'"),
+        style,
+        "",
+    );
+}
+
+/// A vertical line.
+pub fn vertical(svg: &mut String, x: f64, (top, bottom): (f64, f64), style: &str, tooltip: &str) {
+    element(
+        svg,
+        "path",
+        format_args!("d='M{x:.1} {top:.0}V{bottom:.0}'"),
+        style,
+        tooltip,
+    );
+}
+
+/// A line through points.
+pub fn polyline(svg: &mut String, points: &[(f64, f64)], style: &str) {
+    let points: String = points.iter().map(|(x, y)| format!("{x:.1},{y:.0} ")).collect();
+    element(
+        svg,
+        "polyline",
+        format_args!("points='{points}' fill='none'"),
+        style,
+        "",
+    );
+}
+
 /// Vertical lines at the axis' round values between two heights, with their values below.
 pub fn grid(svg: &mut String, axis: &ChartAxis, top: f64, bottom: f64) {
+    labelled_grid(svg, axis, (top, bottom), number);
+}
+
+/// As [`grid`], with another text for each value.
+pub fn labelled_grid(
+    svg: &mut String,
+    axis: &ChartAxis,
+    (top, bottom): (f64, f64),
+    name: impl Fn(f64) -> String,
+) {
     for tick in axis.ticks() {
-        let x = axis.x(tick);
-        let _ = write!(
+        vertical(svg, axis.x(tick), (top, bottom), "stroke='#ddd'", "");
+        text(
             svg,
-            "<line x1=\"{x:.1}\" x2=\"{x:.1}\" y1=\"{top:.1}\" y2=\"{bottom:.1}\" stroke=\"#ddd\"/>\
-             <text x=\"{x:.1}\" y=\"{:.1}\" text-anchor=\"middle\">{}</text>",
-            bottom + 13.0,
-            number(tick)
+            (axis.x(tick), bottom + 14.0),
+            "text-anchor='middle'",
+            &name(tick),
         );
     }
 }
@@ -162,82 +309,64 @@ pub fn distribution(title: &str, series: &[ChartSeries], limits: &[(String, f64)
     let bottom = top + PLOT_HEIGHT;
     let strips = bottom + 22.0;
     let height = strips + STRIP_HEIGHT * series.len() as f64 + 8.0;
-    let all = || {
-        let samples = series.iter().flat_map(|s| s.samples.iter().copied());
-        samples.chain(limits.iter().map(|l| l.1))
-    };
+    let samples = series.iter().flat_map(|s| s.samples.iter().copied());
     let axis = ChartAxis::fitting(
-        all().collect::<Vec<_>>().into_iter(),
-        LEFT + 90.0,
-        WIDTH - LEFT - RIGHT - 90.0,
+        samples.chain(limits.iter().map(|l| l.1)),
+        LEFT,
+        WIDTH - LEFT - RIGHT,
     );
     let mut svg = open(WIDTH, height, title);
-    let _ = write!(
-        svg,
-        "<text x=\"8\" y=\"15\" font-weight=\"bold\">{}</text>",
-        escape(title)
-    );
+    text(&mut svg, (8.0, 15.0), "font-weight='bold'", title);
     grid(&mut svg, &axis, top, bottom);
     for share in [0.0, 0.25, 0.5, 0.75, 1.0] {
         let y = bottom - share * PLOT_HEIGHT;
-        let _ = write!(
-            svg,
-            "<line x1=\"{0:.1}\" x2=\"{1:.1}\" y1=\"{y:.1}\" y2=\"{y:.1}\" stroke=\"#eee\"/>\
-             <text x=\"{2:.1}\" y=\"{3:.1}\" text-anchor=\"end\">{4:.0} %</text>",
-            LEFT + 90.0,
-            WIDTH - RIGHT,
-            LEFT + 84.0,
-            y + 4.0,
-            share * 100.0
-        );
+        horizontal(&mut svg, (LEFT, WIDTH - RIGHT), y, "stroke='#eee'");
+        label(&mut svg, (LEFT, y), &format!("{:.0} %", share * 100.0));
     }
     for (name, limit) in limits {
         let x = axis.x(*limit);
-        let _ = write!(
-            svg,
-            "<line x1=\"{x:.1}\" x2=\"{x:.1}\" y1=\"{top:.1}\" y2=\"{bottom:.1}\" stroke=\"#888\" stroke-dasharray=\"4 3\"/>\
-             <text x=\"{:.1}\" y=\"{:.1}\" fill=\"#666\">{}</text>",
-            x + 3.0,
-            top + 10.0,
-            escape(name)
+        vertical(
+            &mut svg,
+            x,
+            (top, bottom),
+            "stroke='#888' stroke-dasharray='4 3'",
+            "",
         );
+        text(&mut svg, (x + 3.0, top + 10.0), "fill='#666'", name);
     }
     for (index, one) in series.iter().enumerate() {
         let colour = COLOURS[index % COLOURS.len()];
-        steps(&mut svg, &axis, &one.samples, colour, bottom);
-        let y = strips + STRIP_HEIGHT * (index as f64 + 0.5);
-        let _ = write!(
-            svg,
-            "<text x=\"{:.1}\" y=\"{:.1}\" text-anchor=\"end\" fill=\"{colour}\">{}</text>",
-            LEFT + 84.0,
-            y + 4.0,
-            escape(&one.label)
+        polyline(
+            &mut svg,
+            &steps(&axis, &one.samples, bottom),
+            &format!("stroke='{colour}' stroke-width='1.8'"),
         );
+        let y = strips + STRIP_HEIGHT * (index as f64 + 0.5);
+        text(
+            &mut svg,
+            (LEFT - 8.0, y + 4.0),
+            &format!("text-anchor='end' fill='{colour}'"),
+            &one.label,
+        );
+        let style = format!("fill='{colour}' fill-opacity='0.45'");
         for sample in &one.samples {
-            let _ = write!(
-                svg,
-                "<circle cx=\"{:.1}\" cy=\"{y:.1}\" r=\"3\" fill=\"{colour}\" fill-opacity=\"0.45\"/>",
-                axis.x(*sample)
-            );
+            dot(&mut svg, (axis.x(*sample), y), 3.0, &style, "");
         }
     }
-    svg.push_str("</svg>\n");
-    svg
+    svg + "</svg>\n"
 }
 
-fn steps(svg: &mut String, axis: &ChartAxis, samples: &[f64], colour: &str, bottom: f64) {
+/// The corners of a staircase that rises by one step at each sample.
+fn steps(axis: &ChartAxis, samples: &[f64], bottom: f64) -> Vec<(f64, f64)> {
     let mut sorted = samples.to_vec();
     sorted.sort_by(f64::total_cmp);
-    let mut path = format!("M{:.1} {bottom:.1}", axis.x(axis.low));
+    let y = |rank: usize| bottom - rank as f64 / sorted.len() as f64 * PLOT_HEIGHT;
+    let mut corners = vec![(axis.x(axis.low), bottom)];
     for (rank, value) in sorted.iter().enumerate() {
-        let share = (rank + 1) as f64 / sorted.len() as f64;
-        let _ = write!(path, "H{:.1}V{:.1}", axis.x(*value), bottom - share * PLOT_HEIGHT);
+        corners.extend([(axis.x(*value), y(rank)), (axis.x(*value), y(rank + 1))]);
     }
-    let _ = write!(path, "H{:.1}", axis.x(axis.high));
-    let _ = write!(
-        svg,
-        "<path d=\"{path}\" fill=\"none\" stroke=\"{colour}\" stroke-width=\"1.8\"/>"
-    );
+    corners.push((axis.x(axis.high), y(sorted.len())));
+    corners
 }
 
 #[cfg(test)]
@@ -275,9 +404,25 @@ mod tests {
         ];
         let svg = distribution("gaps & silences", &series, &[("floor".into(), 1.5)]);
         assert_eq!(svg.matches("<circle").count(), 3);
-        assert_eq!(svg.matches("<path").count(), 1);
+        assert_eq!(svg.matches("<polyline").count(), 1);
         assert!(svg.contains("a &lt;b&gt;") && svg.contains("gaps &amp; silences") && svg.contains("floor"));
         assert!(svg.starts_with("<svg") && svg.trim_end().ends_with("</svg>"));
+    }
+
+    #[test]
+    fn markup_in_values_stays_text() {
+        let value = "<b a=\"&\">\u{1}";
+        let mut body = String::new();
+        table(&mut body, "figures", &[value], [[value.to_owned()]]);
+        label(&mut body, (0.0, 0.0), value);
+        bar(&mut body, (0.0, 0.0), (0.0, 1.0), "", value);
+        let html = page(value, "", &body);
+        assert_eq!(
+            html.matches("&lt;b a=&quot;&amp;&quot;&gt;\\u{1}").count(),
+            5,
+            "{html}"
+        );
+        assert!(!html.contains("<b "));
     }
 
     #[test]

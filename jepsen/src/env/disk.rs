@@ -1,8 +1,8 @@
 //! A node's disk: a sparse image with ext4 on a loop device, whose power can be taken away.
 
 use super::{command, sys};
-use crate::seed::Stream;
 use anyhow::{Context, Result, bail};
+use holdfast_drill::seed::Stream;
 use std::fs::File;
 use std::io::{Read, Seek, SeekFrom, Write};
 use std::os::unix::fs::{FileExt, MetadataExt};

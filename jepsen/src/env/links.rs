@@ -1,7 +1,7 @@
 //! The rules of the switch: what happens to a frame on its way from one port to another. Pure.
 
 use crate::plan::Plane;
-use crate::seed::Stream;
+use holdfast_drill::seed::Stream;
 use std::time::Duration;
 
 /// What is done to frames of a directed link. Rules of several faults lie over each other.

@@ -117,7 +117,7 @@ impl Env {
         if mode == Mode::Isolated {
             env.isolate(seed)?;
         } else if !swarm.breaks_resources {
-            env.relays = Some(Relays::start(&env.places, seed)?);
+            env.relays = Some(Relays::start(&env.places)?);
         }
         for place in env.places.iter().filter(|p| has_disk(p.role)) {
             std::fs::create_dir_all(env.data_dir(&place.name))?;

@@ -6,6 +6,7 @@ use crate::env::links::Rule;
 use crate::env::{Net, OBJECTS, Role};
 use crate::plan::{Fault, Plane, Shape, Target};
 use anyhow::{Context, Result};
+use holdfast_local::links::shapes::{one_way, split};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
@@ -21,24 +22,12 @@ struct Topology {
     everybody: Vec<String>,
 }
 
-fn both(links: &mut Links, left: &[String], right: &[String]) {
-    one_way(links, left, right);
-    one_way(links, right, left);
-}
-
-fn one_way(links: &mut Links, from: &[String], to: &[String]) {
-    for a in from {
-        links.extend(to.iter().filter(|b| *b != a).map(|b| (a.clone(), b.clone())));
-    }
-}
-
 fn without(all: &[String], some: &[String]) -> Vec<String> {
     all.iter().filter(|name| !some.contains(name)).cloned().collect()
 }
 
 /// The links that a shape cuts, and whom it means.
 fn cut(topology: &Topology, shape: &Shape, resolve: impl Fn(&Target) -> Vec<String>) -> (Vec<String>, Links) {
-    let mut links = Vec::new();
     let mut ordered: Vec<String> = topology.leader.clone().into_iter().collect();
     ordered.extend(
         topology
@@ -47,102 +36,61 @@ fn cut(topology: &Topology, shape: &Shape, resolve: impl Fn(&Target) -> Vec<Stri
             .filter(|c| Some(*c) != topology.leader.as_ref())
             .cloned(),
     );
-    let targets = match shape {
-        Shape::Alone(target) => {
-            let targets = resolve(target);
-            both(&mut links, &targets, &without(&topology.everybody, &targets));
-            targets
+    let others = |targets: &[String]| without(&topology.everybody, targets);
+    let storage = [OBJECTS.to_owned()];
+    let around = |target: &Target, links: &dyn Fn(&[String]) -> Links| {
+        let targets = resolve(target);
+        let links = links(&targets);
+        (targets, links)
+    };
+    let (targets, mut links) = match shape {
+        Shape::Alone(target) => around(target, &|nodes| split(nodes, &others(nodes))),
+        Shape::AmongCoordinators(target) => around(target, &|nodes| {
+            split(nodes, &without(&topology.coordinators, nodes))
+        }),
+        Shape::OneWayIn(target) => around(target, &|nodes| one_way(&others(nodes), nodes)),
+        Shape::OneWayOut(target) => around(target, &|nodes| one_way(nodes, &others(nodes))),
+        Shape::WorkersFromCoordinators(target) => {
+            around(target, &|nodes| split(nodes, &topology.coordinators))
         }
-        Shape::AmongCoordinators(target) => {
-            let targets = resolve(target);
-            both(&mut links, &targets, &without(&topology.coordinators, &targets));
-            targets
-        }
+        Shape::Between(target, peers) => around(target, &|nodes| split(nodes, &resolve(peers))),
+        Shape::OneWay(target, peers) => around(target, &|nodes| one_way(nodes, &resolve(peers))),
+        Shape::ToStorage(target) => around(target, &|nodes| one_way(nodes, &storage)),
+        Shape::FromStorage(target) => around(target, &|nodes| split(nodes, &storage)),
+        Shape::WorkersApart => (
+            topology.workers.clone(),
+            one_way(&topology.workers, &topology.workers),
+        ),
         Shape::Halves { leader_minor } => {
             if !leader_minor {
                 ordered.reverse();
             }
             // The first are fewer than half: with the leader, or (reversed) without.
-            let mut minor: Vec<String> = ordered
-                .iter()
-                .take(ordered.len().saturating_sub(1) / 2)
-                .cloned()
+            let mut minor = ordered[..ordered.len().saturating_sub(1) / 2].to_vec();
+            minor.extend_from_slice(&topology.workers[..topology.workers.len() / 2]);
+            let all = [&topology.coordinators[..], &topology.workers[..]].concat();
+            let links = split(&minor, &without(&all, &minor));
+            (minor, links)
+        }
+        Shape::Ring if ordered.len() != 3 => {
+            let count = ordered.len();
+            let apart =
+                (0..count).flat_map(|from| (2..count - 1).map(move |steps| (from, (from + steps) % count)));
+            let links: Links = apart
+                .map(|(from, to)| (ordered[from].clone(), ordered[to].clone()))
                 .collect();
-            minor.extend(topology.workers.iter().take(topology.workers.len() / 2).cloned());
-            let all: Vec<String> = topology
-                .coordinators
-                .iter()
-                .chain(&topology.workers)
-                .cloned()
-                .collect();
-            both(&mut links, &minor, &without(&all, &minor));
-            minor
+            (ordered, links)
         }
-        Shape::Ring => {
-            let n = ordered.len();
-            for a in 0..n {
-                for b in 0..n {
-                    let apart = (a + n - b) % n;
-                    if apart > 1 && apart < n - 1 {
-                        links.push((ordered[a].clone(), ordered[b].clone()));
-                    }
-                }
-            }
-            if n == 3 {
-                both(&mut links, &ordered[..1], &ordered[2..]);
-            }
-            ordered
-        }
-        Shape::Bridge => {
-            if let [first, .., last] = ordered.as_slice() {
-                both(
-                    &mut links,
-                    std::slice::from_ref(first),
-                    std::slice::from_ref(last),
-                );
-            }
-            ordered
-        }
-        Shape::OneWayIn(target) => {
-            let targets = resolve(target);
-            one_way(&mut links, &without(&topology.everybody, &targets), &targets);
-            targets
-        }
-        Shape::OneWayOut(target) => {
-            let targets = resolve(target);
-            one_way(&mut links, &targets, &without(&topology.everybody, &targets));
-            targets
-        }
-        Shape::WorkersFromCoordinators(target) => {
-            let targets = resolve(target);
-            both(&mut links, &targets, &topology.coordinators);
-            targets
-        }
-        Shape::Between(target, others) => {
-            let targets = resolve(target);
-            both(&mut links, &targets, &resolve(others));
-            targets
-        }
-        Shape::OneWay(target, others) => {
-            let targets = resolve(target);
-            one_way(&mut links, &targets, &resolve(others));
-            targets
-        }
-        Shape::ToStorage(target) => {
-            let targets = resolve(target);
-            one_way(&mut links, &targets, &[OBJECTS.to_owned()]);
-            targets
-        }
-        Shape::WorkersApart => {
-            both(&mut links, &topology.workers, &topology.workers);
-            topology.workers.clone()
-        }
-        Shape::FromStorage(target) => {
-            let targets = resolve(target);
-            both(&mut links, &targets, &[OBJECTS.to_owned()]);
-            targets
+        // All coordinators between the first and the last are bridges.
+        Shape::Ring | Shape::Bridge => {
+            let links = match ordered.len() {
+                0 => Vec::new(),
+                count => split(&ordered[..1], &ordered[count - 1..]),
+            };
+            (ordered, links)
         }
     };
+    links.retain(|(from, to)| from != to);
     links.sort();
     links.dedup();
     (targets, links)
@@ -281,13 +229,9 @@ pub(super) fn packets(tools: &FaultContext, fault: u64, parameters: &Fault) -> R
         reorder: *reorder,
         ..Rule::cut(fault, Plane::Any)
     };
-    let mut ports = Vec::new();
     let mine: Vec<usize> = targets.iter().filter_map(|name| env.port(name)).collect();
-    for other in 0..env.places().len() {
-        for own in mine.iter().filter(|own| **own != other) {
-            ports.extend([(*own, other), (other, *own)]);
-        }
-    }
+    let mut ports = split(&mine, &Vec::from_iter(0..env.places().len()));
+    ports.retain(|(from, to)| from != to);
     ports.sort_unstable();
     ports.dedup();
     let rules: Vec<_> = ports.iter().map(|(a, b)| (*a, *b, rule.clone())).collect();

@@ -1,6 +1,6 @@
 //! The input of the workloads on event time: clicks that arrive out of order, and never behind the watermark.
 
-use crate::seed::Stream;
+use holdfast_drill::seed::Stream;
 use serde::{Deserialize, Serialize};
 
 /// The gap that ends a session. Times are multiples of 3, so no two clicks are exactly this far apart.

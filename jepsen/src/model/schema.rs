@@ -4,7 +4,7 @@
 //! the application changes the row 0 of both, so a copy is equal only when the job has read the log to its end.
 
 use crate::plan::administration::ServerKind;
-use crate::seed::Stream;
+use holdfast_drill::seed::Stream;
 
 /// The keys of `items` are 0 to this.
 const KEY_MAX: u64 = 200;

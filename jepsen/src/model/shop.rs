@@ -1,6 +1,6 @@
 //! The input of the workloads over changelogs: two tables that change by a seed.
 
-use crate::seed::Stream;
+use holdfast_drill::seed::Stream;
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 

@@ -1,6 +1,6 @@
 //! What happens to a request: by the modes that are on, drawn from the seed.
 
-use crate::seed::Stream;
+use holdfast_drill::seed::Stream;
 use std::collections::BTreeMap;
 use std::time::Duration;
 

@@ -3,7 +3,7 @@
 use super::generate::{self, PlanOptions};
 use super::{Mode, Plan};
 use crate::check::administrator::ADMINISTRATOR;
-use crate::seed::Stream;
+use holdfast_drill::seed::Stream;
 use serde::{Deserialize, Serialize};
 
 /// The server that is administered.

@@ -1,7 +1,7 @@
 //! Parameters of the faults of disks.
 
 use super::{FLIP_CHECKPOINT, Fault, Target};
-use crate::seed::Stream;
+use holdfast_drill::seed::Stream;
 
 /// Of the disk that workers share, or have for themselves. They have names of their own, so that plans that ask for the
 /// others by name stay as they were. `long` is long enough for a checkpoint to be taken: only then is much written. `None` for

@@ -2,7 +2,7 @@
 
 use super::{FLIP_CHECKPOINT, Fault, Plan, Step};
 use crate::model::queries::Query;
-use crate::seed::Stream;
+use holdfast_drill::seed::Stream;
 use serde::{Deserialize, Serialize};
 
 /// CI's slice names seeds below this one, so they switch nothing on.

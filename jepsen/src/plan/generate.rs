@@ -6,7 +6,7 @@ use super::{
     disks,
 };
 use crate::model::queries::Query;
-use crate::seed::Stream;
+use holdfast_drill::seed::Stream;
 use std::collections::BTreeMap;
 
 /// What is asked of a plan.

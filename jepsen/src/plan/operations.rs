@@ -2,7 +2,7 @@
 
 use super::rounds::ROUND_MS;
 use super::{Fault, Plan, Step};
-use crate::seed::Stream;
+use holdfast_drill::seed::Stream;
 use serde::{Deserialize, Serialize};
 
 /// A round's first fault comes up to so long after its first operations, which last some hundred milliseconds.

@@ -2,9 +2,9 @@
 
 use super::generate::{self, PlanOptions};
 use super::{Fault, Mode, Plan, Step, Storage};
-use crate::seed::Stream;
 use anyhow::{Context, Result};
 use clap::{Args, ValueEnum};
+use holdfast_drill::seed::Stream;
 use std::ops::Range;
 use std::time::Duration;
 

@@ -5,9 +5,9 @@
 use super::features::JobFeatures;
 use super::{Fault, Mode, Plan, StateBackend, Step, Storage, Swarm, Target};
 use crate::check::resources::RESOURCES;
-use crate::seed::Stream;
 use anyhow::{Result, ensure};
 use clap::Args;
+use holdfast_drill::seed::Stream;
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 

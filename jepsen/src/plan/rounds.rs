@@ -9,9 +9,9 @@ use crate::check::sinks::SINKS;
 use crate::kafka::TOOLS;
 use crate::model::queries::Query;
 use crate::model::sinks::jobs::{JOBS, SinkStore};
-use crate::seed::Stream;
 use anyhow::{Result, ensure};
 use holdfast_common::inject::points;
+use holdfast_drill::seed::Stream;
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 

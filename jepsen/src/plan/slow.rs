@@ -5,10 +5,10 @@
 
 use super::{Fault, Mode, Plan, Plane, Shape, StateBackend, Step, Storage, Swarm, Target};
 use crate::check::slow::{DELAY_MAX_MS, Slowness};
-use crate::seed::Stream;
 use crate::workload::STATEFUL;
 use anyhow::{Result, ensure};
 use clap::Args;
+use holdfast_drill::seed::Stream;
 use std::collections::BTreeMap;
 
 /// Before the first fault: the jobs start.

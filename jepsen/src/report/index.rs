@@ -1,11 +1,11 @@
 //! The index over runs. Every number in it is counted from the runs' stored summaries, which are counted from their histories.
 
-use super::html::escape;
-use super::page::word;
+use super::page::{STYLE, word};
 use crate::check::faults::bands;
 use crate::history::{Event, Finding, Kind, Verdict};
 use crate::runner::RunInfo;
 use anyhow::{Context, Result};
+use holdfast_drill::svg::{self, escape};
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 use std::fmt::Write;
@@ -159,10 +159,7 @@ impl Totals {
         for (verdict, n) in &self.runs {
             row(&format!("runs: {verdict}"), n.to_string());
         }
-        row(
-            "minutes",
-            format!("{:.1}", super::axis::float(self.duration_ms) / 60_000.0),
-        );
+        row("minutes", format!("{:.1}", self.duration_ms as f64 / 60_000.0));
         for (outcome, n) in &self.operations {
             row(&format!("operations: {outcome}"), n.to_string());
         }
@@ -214,21 +211,14 @@ pub fn write_index(runs: &Path) -> Result<()> {
     }
     let path = runs.join("summary.md");
     std::fs::write(&path, &summary).with_context(|| path.display().to_string())?;
-    let mut page = String::from(
-        "<!doctype html><html lang=\"en\"><head><meta charset=\"utf-8\"><title>Runs</title><style>\
-         body{font:14px/1.45 system-ui,sans-serif;margin:24px auto;max-width:1240px;padding:0 16px}\
-         table{border-collapse:collapse;font-size:13px}\
-         th,td{padding:3px 10px;border-bottom:1px solid #e3e7ec;text-align:left;vertical-align:top}\
-         .valid{color:#2c8a4b}.unknown{color:#a06800}.invalid{color:#c5302c}</style></head><body><h1>Runs</h1>",
-    );
+    let mut page = String::from("<h1>Runs</h1>");
     for (title, runs) in [("Runs", &real), ("Runs with a seeded bug", &seeded)] {
         if !runs.is_empty() {
             section(&mut page, title, runs);
         }
     }
-    page.push_str("</body></html>");
     let path = runs.join("index.html");
-    std::fs::write(&path, page).with_context(|| path.display().to_string())
+    std::fs::write(&path, svg::page("Runs", STYLE, &page)).with_context(|| path.display().to_string())
 }
 
 fn section(out: &mut String, title: &str, runs: &BTreeMap<String, RunSummary>) {
@@ -239,7 +229,7 @@ fn section(out: &mut String, title: &str, runs: &BTreeMap<String, RunSummary>) {
          <table><tr><th>run</th><th>verdict</th><th>workloads</th><th>bug</th>\
          <th>operations</th><th>faults</th><th>not valid</th></tr>",
         escape(&listed(&totals.runs)),
-        super::axis::float(totals.duration_ms) / 60_000.0,
+        totals.duration_ms as f64 / 60_000.0,
         escape(&listed(&totals.operations)),
         escape(&listed(&totals.faults)),
         totals.rows

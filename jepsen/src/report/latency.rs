@@ -1,26 +1,20 @@
 //! Latency of every operation over time with quantiles, and availability: whether anything succeeded in each tenth of a
 //! second.
 
-use super::axis::{Axis, WIDTH, class, float, label};
-use super::html::table;
+use super::axis::{Axis, LEFT, RIGHT, class, label};
 use crate::check::faults::Band;
 use crate::check::ops::{Op, ms, ops};
 use crate::history::{Event, Nanos};
+use holdfast_drill::stats::quantile;
+use holdfast_drill::svg::{self, ChartAxis};
 use std::collections::BTreeMap;
-use std::fmt::Write;
 
 const DOTS_MAX: usize = 8_000;
-const HEIGHT: f64 = 220.0;
-/// Least and greatest latency that is drawn, in ms, on a logarithmic axis.
-const SPAN_MS: (f64, f64) = (0.1, 10_000.0);
+const HEIGHT: f64 = 210.0;
+/// The latencies that the logarithmic axis names. It ends at the first and the last.
+const TICKS_MS: [f64; 6] = [0.1, 1.0, 10.0, 100.0, 1000.0, 10_000.0];
 /// Width of a bucket of availability.
 pub(super) const BUCKET: Nanos = 100_000_000;
-
-fn y(latency_ms: f64) -> f64 {
-    let (low, high) = SPAN_MS;
-    let part = (latency_ms.clamp(low, high) / low).log10() / (high / low).log10();
-    (HEIGHT - 24.0) * (1.0 - part) + 6.0
-}
 
 fn latency(op: &Op<'_>) -> Option<f64> {
     op.done.map(|d| ms(d.t.saturating_sub(op.start)))
@@ -30,32 +24,23 @@ fn latency(op: &Op<'_>) -> Option<f64> {
 pub(super) fn scatter(axis: &Axis, history: &[Event], bands: &[Band]) -> String {
     let all = ops(history, "register");
     let keep = all.len().div_ceil(DOTS_MAX).max(1);
-    let mut out = axis.open(HEIGHT, bands);
-    for ms in [0.1, 1.0, 10.0, 100.0, 1000.0, 10_000.0] {
-        let y = y(ms);
-        let _ = write!(
-            out,
-            "<line x1=\"120\" y1=\"{y:.1}\" x2=\"{WIDTH}\" y2=\"{y:.1}\" class=\"grid\"/>"
-        );
-        label(&mut out, y + 3.0, &format!("{ms} ms"));
+    let mut out = axis.open("latency", HEIGHT, bands);
+    let height = ChartAxis::logarithmic(TICKS_MS[0], TICKS_MS[5], HEIGHT - 4.0, 12.0 - HEIGHT);
+    for ms in TICKS_MS {
+        svg::horizontal(&mut out, (LEFT, RIGHT), height.x(ms), "stroke='#eee'");
+        label(&mut out, height.x(ms), &format!("{ms} ms"));
     }
-    for op in all
+    for (_, op) in all
         .iter()
         .enumerate()
         .filter(|(n, op)| !op.is_ok() || n % keep == 0)
-        .map(|(_, op)| op)
     {
         if let Some(latency) = latency(op) {
-            let (x, y) = (axis.x(op.start), y(latency));
-            let _ = write!(
-                out,
-                "<circle cx=\"{x:.1}\" cy=\"{y:.1}\" r=\"1.5\" class=\"d{}\"/>",
-                class(op.kind)
-            );
+            let style = format!("class='{}' opacity='.7'", class(op.kind));
+            svg::dot(&mut out, (axis.x(op.start), height.x(latency)), 1.5, &style, "");
         }
     }
-    out.push_str("</svg>");
-    out
+    out + "</svg>"
 }
 
 /// Quantiles by operation and outcome. Nearest rank; p99.9 only where there are enough operations for it.
@@ -79,27 +64,16 @@ pub(super) fn quantiles(history: &[Event]) -> String {
         "p99.9 ms",
         "max ms",
     ];
-    let mut rows = vec![head.map(str::to_owned).to_vec()];
-    for ((f, outcome), mut values) in groups {
-        values.sort_by(f64::total_cmp);
-        let rank = |per_mille: usize, least: usize| {
-            let at = (values.len() * per_mille).div_ceil(1000).max(1) - 1;
-            let value = values.get(at).filter(|_| values.len() >= least);
+    let rows = groups.into_iter().map(|((f, outcome), values)| {
+        let quantiles = [(0.5, 1), (0.9, 10), (0.99, 100), (0.999, 1000), (1.0, 1)].map(|(share, least)| {
+            let value = quantile(&values, share).filter(|_| values.len() >= least);
             value.map_or_else(|| "–".to_owned(), |v| format!("{v:.1}"))
-        };
-        let max = rank(1000, 1);
-        rows.push(vec![
-            f,
-            outcome,
-            values.len().to_string(),
-            rank(500, 1),
-            rank(900, 10),
-            rank(990, 100),
-            rank(999, 1000),
-            max,
-        ]);
-    }
-    table(&rows)
+        });
+        [&[f, outcome, values.len().to_string()][..], &quantiles[..]].concat()
+    });
+    let mut out = String::new();
+    svg::table(&mut out, "figures", &head, rows);
+    out
 }
 
 /// Successes per bucket of what began in it, and whether anything was tried.
@@ -120,31 +94,23 @@ pub(super) fn availability(all: &[Op<'_>], end: Nanos) -> Vec<(u64, u64)> {
 pub(super) fn strips(axis: &Axis, history: &[Event], bands: &[Band]) -> String {
     let all = ops(history, "register");
     let kinds: [(&str, &[&str]); 2] = [("writes", &["write", "cas"]), ("reads", &["read"])];
-    let mut out = axis.open(56.0, bands);
-    let mut rows = vec![
-        [
-            "service",
-            "tenths of a second tried",
-            "without success",
-            "longest outage ms",
-        ]
-        .map(str::to_owned)
-        .to_vec(),
-    ];
+    let mut out = axis.open("availability", 40.0, bands);
+    let mut rows = Vec::new();
     for (number, (name, fs)) in kinds.iter().enumerate() {
-        let top = 6.0 + 16.0 * float(number as u64);
-        label(&mut out, top + 9.0, name);
+        let y = 12.0 + 16.0 * number as f64;
+        label(&mut out, y, name);
         let mine: Vec<Op<'_>> = all.iter().filter(|op| fs.contains(&op.f)).cloned().collect();
         let counts = availability(&mine, axis.end);
         let (mut longest, mut present) = (0, 0);
         for (at, (_, served)) in counts.iter().enumerate().filter(|(_, (tried, _))| *tried > 0) {
             let from = at as u64 * BUCKET;
-            let class = if *served > 0 { "up" } else { "down" };
-            let (left, right) = (axis.x(from), axis.x(from + BUCKET));
-            let _ = write!(
-                out,
-                "<rect x=\"{left:.1}\" y=\"{top:.1}\" width=\"{:.1}\" height=\"11\" class=\"{class}\"/>",
-                (right - left).max(0.5)
+            let style = if *served > 0 { "class='up'" } else { "class='down'" };
+            svg::bar(
+                &mut out,
+                axis.span(from, from + BUCKET),
+                (y - 6.0, y + 6.0),
+                style,
+                "",
             );
             present = if *served > 0 { 0 } else { present + 1 };
             longest = longest.max(present);
@@ -159,5 +125,12 @@ pub(super) fn strips(axis: &Axis, history: &[Event], bands: &[Band]) -> String {
         ]);
     }
     out.push_str("</svg>");
-    out + &table(&rows)
+    let head = [
+        "service",
+        "tenths of a second tried",
+        "without success",
+        "longest outage ms",
+    ];
+    svg::table(&mut out, "figures", &head, rows);
+    out
 }

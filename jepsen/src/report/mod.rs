@@ -2,7 +2,6 @@
 //! numbers come from the stored history.
 
 mod axis;
-mod html;
 mod index;
 mod lanes;
 mod latency;

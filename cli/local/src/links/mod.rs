@@ -1,7 +1,8 @@
-//! Links between the processes of a local cluster that can be cut or delayed, so that a drill needs no root.
+//! Links between the processes of a local cluster that can be cut or delayed, so that a drill or the fault harness needs no root.
 
 mod control;
 mod relay;
+pub mod shapes;
 
 pub use control::{RelayClient, RelayServer, serve};
 pub use relay::RelayNetwork;

@@ -1,12 +1,13 @@
-//! A network that can be cut without root. Every process reaches every coordinator through its own loopback relay, and a cut
-//! relay forwards nothing. No connection is rejected or reset: both ends see packet loss, and their data arrives after
-//! healing, as with TCP's retransmission. The relays can also delay all data, without limiting how much is on its way.
+//! A network that can be cut without root. Every process reaches every coordinator through its own loopback relay, which
+//! forwards nothing in a blocked direction. No connection is rejected or reset: both ends see packet loss, and their data arrives
+//! after healing, as with TCP's retransmission. The relays can also delay all data, without limiting how much is on its way.
 
 use super::{LinkCut, LinkEnd};
 use crate::{IoContext, Result};
 use holdfast_runtime::security::local_users;
 use std::collections::BTreeMap;
 use std::net::Ipv4Addr;
+use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::tcp::{OwnedReadHalf, OwnedWriteHalf};
@@ -19,16 +20,56 @@ const BUFFER_BYTES: usize = 64 << 10;
 /// Reads that a relay holds per direction; the rest waits in the sockets. Enough for thousands of messages a second.
 const DELAYED_READS_MAX: usize = 1024;
 
-struct LinkRelay {
-    address: String,
-    open: watch::Sender<bool>,
+/// The sender and the receiver of bytes.
+type LinkDirection = (LinkEnd, LinkEnd);
+
+/// The faults of all links. They are one value, so that a partition begins on all its links at once.
+#[derive(Default)]
+struct RelayRules {
+    cuts: Vec<LinkCut>,
+    blocks: Vec<(u64, LinkDirection)>,
+    round_trip: Duration,
+}
+
+impl RelayRules {
+    fn holds(&self, direction: &LinkDirection) -> bool {
+        self.cuts
+            .iter()
+            .any(|cut| cut.matches(&direction.0, &direction.1))
+            || self.blocks.iter().any(|(_, blocked)| blocked == direction)
+    }
+}
+
+/// Applies the rules to one direction of a connection.
+#[derive(Clone)]
+struct RelayGate {
+    direction: LinkDirection,
+    rules: watch::Receiver<RelayRules>,
+    held: Arc<Mutex<BTreeMap<LinkDirection, u64>>>,
+}
+
+impl RelayGate {
+    /// Waits until the direction is open, and returns its delay.
+    async fn pass(&mut self) -> std::io::Result<Duration> {
+        let open = self.rules.wait_for(|rules| {
+            let is_held = rules.holds(&self.direction);
+            if is_held {
+                let mut held = self.held.lock().unwrap_or_else(PoisonError::into_inner);
+                *held.entry(self.direction.clone()).or_default() += 1;
+            }
+            !is_held
+        });
+        Ok(open.await.map_err(std::io::Error::other)?.round_trip / 2)
+    }
 }
 
 /// The relays; dropped, all connections end.
 #[derive(Default)]
 pub struct RelayNetwork {
-    links: BTreeMap<(LinkEnd, LinkEnd), LinkRelay>,
-    round_trip: watch::Sender<Duration>,
+    /// Each relay's address, by the end that connects and the end that listens.
+    addresses: BTreeMap<(LinkEnd, LinkEnd), String>,
+    rules: watch::Sender<RelayRules>,
+    held: Arc<Mutex<BTreeMap<LinkDirection, u64>>>,
     tasks: JoinSet<()>,
 }
 
@@ -45,51 +86,70 @@ impl RelayNetwork {
             .local_addr()
             .io_context(|| "failed to read a relay's address")?
             .to_string();
-        let open = watch::Sender::new(true);
-        self.tasks.spawn(serve(
-            listener,
-            target,
-            open.subscribe(),
-            self.round_trip.subscribe(),
-        ));
-        let link = LinkRelay {
-            address: address.clone(),
-            open,
-        };
-        self.links.insert((from.to_owned(), to.to_owned()), link);
+        let gates = [(from, to), (to, from)].map(|(sender, receiver)| RelayGate {
+            direction: (sender.to_owned(), receiver.to_owned()),
+            rules: self.rules.subscribe(),
+            held: Arc::clone(&self.held),
+        });
+        self.tasks.spawn(serve(listener, target, gates));
+        self.addresses
+            .insert((from.to_owned(), to.to_owned()), address.clone());
         Ok(address)
     }
 
     /// Where a process connects to reach each of the others.
     #[must_use]
     pub fn addresses(&self, from: &str) -> BTreeMap<LinkEnd, String> {
-        let links = self.links.iter().filter(|((near, _), _)| near == from);
+        let links = self.addresses.iter().filter(|((near, _), _)| near == from);
         links
-            .map(|((_, to), link)| (to.clone(), link.address.clone()))
+            .map(|((_, to), address)| (to.clone(), address.clone()))
             .collect()
     }
 
     /// Makes the round trips of all links so much longer.
     pub fn set_round_trip(&self, round_trip: Duration) {
-        self.round_trip.send_replace(round_trip);
+        self.rules.send_modify(|rules| rules.round_trip = round_trip);
     }
 
     /// Cuts or heals the links that a cut means.
     pub fn set(&self, open: bool, cut: &LinkCut) {
-        for ((from, to), link) in &self.links {
-            if cut.matches(from, to) {
-                link.open.send_replace(open);
-            }
-        }
+        self.rules.send_modify(|rules| {
+            rules.cuts.retain(|other| other != cut);
+            rules.cuts.extend((!open).then(|| cut.clone()));
+        });
+    }
+
+    /// Holds the bytes that go from each first end to its second, whichever end has connected. A new connection needs both
+    /// directions. Blocks of several ids overlap, and a repeated id adds to its directions.
+    pub fn block(&self, id: u64, directions: &[(LinkEnd, LinkEnd)]) {
+        let blocks = directions.iter().map(|direction| (id, direction.clone()));
+        self.rules.send_modify(|rules| rules.blocks.extend(blocks));
+    }
+
+    /// Removes the blocks of an id.
+    pub fn unblock(&self, id: u64) {
+        self.rules
+            .send_modify(|rules| rules.blocks.retain(|(other, _)| *other != id));
+    }
+
+    /// Removes the blocks of all ids.
+    pub fn unblock_all(&self) {
+        self.rules.send_modify(|rules| rules.blocks.clear());
+    }
+
+    /// How often bytes or a new connection were held in these directions. What waits counts again at each change of the rules,
+    /// so the count grows during every fault that has held something.
+    #[must_use]
+    pub fn held(&self, directions: &[(LinkEnd, LinkEnd)]) -> u64 {
+        let held = self.held.lock().unwrap_or_else(PoisonError::into_inner);
+        directions
+            .iter()
+            .filter_map(|direction| held.get(direction))
+            .sum()
     }
 }
 
-async fn serve(
-    listener: TcpListener,
-    target: String,
-    open: watch::Receiver<bool>,
-    round_trip: watch::Receiver<Duration>,
-) {
+async fn serve(listener: TcpListener, target: String, gates: [RelayGate; 2]) {
     let mut connections = JoinSet::new();
     loop {
         let Ok((near, _)) = listener.accept().await else {
@@ -101,12 +161,7 @@ async fn serve(
         if !local_users::admits(&near) {
             continue;
         }
-        connections.spawn(relay_connection(
-            near,
-            target.clone(),
-            open.clone(),
-            round_trip.clone(),
-        ));
+        connections.spawn(relay_connection(near, target.clone(), gates.clone()));
         while connections.try_join_next().is_some() {}
     }
 }
@@ -114,38 +169,25 @@ async fn serve(
 async fn relay_connection(
     near: TcpStream,
     target: String,
-    mut open: watch::Receiver<bool>,
-    round_trip: watch::Receiver<Duration>,
-) {
-    // A cut link answers nothing, not even a refusal.
-    if open.wait_for(|open| *open).await.is_err() {
-        return;
-    }
-    // TCP's handshake, which the listener has answered at once.
-    let handshake = *round_trip.borrow();
+    [mut there, mut back]: [RelayGate; 2],
+) -> std::io::Result<()> {
+    // TCP's handshake, which the listener has answered at once. A cut link answers nothing, not even a refusal.
+    let handshake = there.pass().await? + back.pass().await?;
     if !handshake.is_zero() {
         sleep(handshake).await;
     }
-    let Ok(far) = TcpStream::connect(&target).await else {
-        return;
-    };
-    for stream in [&near, &far] {
-        if stream.set_nodelay(true).is_err() {
-            return;
-        }
-    }
+    let far = TcpStream::connect(&target).await?;
+    near.set_nodelay(true)?;
+    far.set_nodelay(true)?;
     let ((near_in, near_out), (far_in, far_out)) = (near.into_split(), far.into_split());
     // When one direction fails, the other is dropped with it; a half-closed connection stays open.
-    let there = copy_while_open(near_in, far_out, open.clone(), &round_trip);
-    let back = copy_while_open(far_in, near_out, open, &round_trip);
-    let _ = tokio::try_join!(there, back);
+    tokio::try_join!(forward(near_in, far_out, there), forward(far_in, near_out, back)).map(drop)
 }
 
-async fn copy_while_open(
+async fn forward(
     mut from: OwnedReadHalf,
     mut to: OwnedWriteHalf,
-    mut open: watch::Receiver<bool>,
-    round_trip: &watch::Receiver<Duration>,
+    mut gate: RelayGate,
 ) -> std::io::Result<()> {
     let (sender, mut delayed) = mpsc::channel(DELAYED_READS_MAX);
     let read = async move {
@@ -153,11 +195,12 @@ async fn copy_while_open(
         loop {
             // The end and an error queue up behind the data.
             let data = from.read(&mut buffer).await.map(|count| buffer[..count].to_vec());
-            if data.is_ok() && open.wait_for(|open| *open).await.is_err() {
-                return Err(std::io::Error::other("the relay is closed"));
-            }
+            let delay = match data {
+                Ok(_) => gate.pass().await?,
+                Err(_) => gate.rules.borrow().round_trip / 2,
+            };
             let is_last = !data.as_ref().is_ok_and(|data| !data.is_empty());
-            let due = Instant::now() + *round_trip.borrow() / 2;
+            let due = Instant::now() + delay;
             if sender.send((due, data)).await.is_err() || is_last {
                 return Ok(());
             }
@@ -207,6 +250,38 @@ mod tests {
         let mut rest = String::new();
         far.read_to_string(&mut rest).await.unwrap();
         assert_eq!(rest, "slow fast");
+    }
+
+    #[tokio::test]
+    async fn a_block_holds_one_direction_until_all_its_ids_are_removed() {
+        let target = TcpListener::bind("127.0.0.1:0").await.unwrap();
+        let mut net = RelayNetwork::default();
+        let to = target.local_addr().unwrap().to_string();
+        let address = net.link("w1", "c1", to).await.unwrap();
+        let mut near = TcpStream::connect(&address).await.unwrap();
+        let (mut far, _) = target.accept().await.unwrap();
+        // Against the direction in which the connection was opened.
+        let back = [("c1".to_owned(), "w1".to_owned())];
+        let held_again = async |before: u64| {
+            while net.held(&back) == before {
+                tokio::task::yield_now().await;
+            }
+        };
+        net.block(1, &back);
+        net.block(2, &back);
+        far.write_all(b"b").await.unwrap();
+        held_again(0).await;
+        net.unblock(1);
+        held_again(1).await;
+        near.write_all(b"a").await.unwrap();
+        assert_eq!(far.read_u8().await.unwrap(), b'a');
+        assert!(near.try_read(&mut [0]).is_err());
+        let _waiting = TcpStream::connect(&address).await.unwrap();
+        held_again(2).await;
+        assert_eq!(net.held(&[("w1".to_owned(), "c1".to_owned())]), 0);
+        net.unblock(2);
+        assert_eq!(near.read_u8().await.unwrap(), b'b');
+        target.accept().await.unwrap();
     }
 
     #[tokio::test]

@@ -3,7 +3,7 @@
 //! All keys follow a position that only grows, and only recent rows change. No later change can therefore repair a wrong row
 //! that a fault has left in a sink.
 
-use crate::seed::Stream;
+use holdfast_drill::seed::Stream;
 use serde::Serialize;
 use serde_json::{Value, json};
 use std::collections::BTreeMap;

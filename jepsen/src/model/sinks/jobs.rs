@@ -1,7 +1,7 @@
 //! The jobs of a run: which queries write to which stores, and with which settings.
 
 use super::query::{QueryStep, RandomQuery};
-use crate::seed::Stream;
+use holdfast_drill::seed::Stream;
 use serde::{Deserialize, Serialize};
 
 /// How many jobs a run has, which one processor can carry. The last two look up changing tables.

@@ -1,7 +1,7 @@
 //! Random queries, composed of steps. Each has one right result, in whatever order its input arrives.
 
 use super::input::{APPENDED, LOOKUP_KEYS, LookupTable, ORDERS, STOCK, TOPICS, WEIGHT};
-use crate::seed::Stream;
+use holdfast_drill::seed::Stream;
 
 /// The only parts of a query that PostgreSQL does not know.
 const PROCESSING_TIME: &str = ", PROCTIME() AS pt";

@@ -1,8 +1,8 @@
 //! The job beside an administrator, as its owner sees it: through the command line and REST.
 
 use crate::cluster::Cluster;
-use crate::seed::Stream;
 use anyhow::{Context, Result, ensure};
+use holdfast_drill::seed::Stream;
 use serde_json::Value;
 use std::path::Path;
 use std::process::{Command, Stdio};

@@ -19,8 +19,8 @@ use crate::model::sinks::input::{Input, LOOKUP_KEYS, LookupTable, PARTITIONS, TO
 use crate::model::sinks::jobs::{self, SinkJob, SinkStore, SinkTable};
 use crate::model::sinks::query::declared_name;
 use crate::model::sinks::{multiset, sums_by_id};
-use crate::seed::Stream;
 use anyhow::{Context, Result};
+use holdfast_drill::seed::Stream;
 use serde_json::Value;
 use std::collections::BTreeMap;
 use std::time::Duration;
