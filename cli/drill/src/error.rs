@@ -2,6 +2,7 @@
 
 use crate::slowdown::SlowdownFailure;
 use holdfast_common::config::ConfigError;
+use holdfast_fixtures::FixtureError;
 use holdfast_local::LocalError;
 use holdfast_local::health::Unhealthy;
 use holdfast_rest::client::RestError;
@@ -18,6 +19,44 @@ pub enum DrillError {
     Rest(#[from] RestError),
     #[error(transparent)]
     Config(#[from] ConfigError),
+    /// The files of the replaced connectors cannot be read or written.
+    #[error(transparent)]
+    Fixture(#[from] FixtureError),
+    /// `--against` names a directory without a running cluster.
+    #[error(
+        "no cluster is running in {dir}: start one with `holdfast up --dir {dir}`, or omit --against for a temporary cluster"
+    )]
+    NoCluster { dir: PathBuf },
+    /// The temporary cluster did not accept the user's script.
+    #[error("failed to submit the script: {0}")]
+    ScriptRejected(#[source] Box<dyn std::error::Error + Send + Sync>),
+    /// The user's job has failed, is blocked, or fails at every restart.
+    #[error("job '{name}' {condition}: {error}")]
+    JobFailed {
+        name: String,
+        /// What the job does, as a verb phrase.
+        condition: String,
+        /// The job's own error.
+        error: String,
+    },
+    /// The user's job did not get to where the drill waited for it.
+    #[error("{awaited}: no progress for {} s: {source}", timeout.as_secs())]
+    JobStalled {
+        /// What the drill waited for.
+        awaited: String,
+        timeout: Duration,
+        /// The result of the last check.
+        source: Box<NotSteady>,
+    },
+    /// `--watch` selects no job, or several.
+    #[error(transparent)]
+    JobLookup(#[from] holdfast_rest::job_lookup::JobLookupError),
+    /// A real cluster has nothing to watch.
+    #[error(
+        "no job{} is running, and the drill measures one; start it first",
+        name.as_ref().map(|name| format!(" '{name}'")).unwrap_or_default()
+    )]
+    NoRunningJob { name: Option<String> },
     /// This cluster does not allow the case.
     #[error(transparent)]
     Unsupported(#[from] UnsupportedCase),
@@ -110,6 +149,18 @@ pub enum UnsupportedCase {
     /// The case is a slowdown.
     #[error("{0} needs a new cluster for each run, which the drill prepares for it: omit --against")]
     NeedsOwnCluster(&'static str),
+    /// The case needs relays in the drill's process.
+    #[error("{0} needs a temporary cluster, whose links the drill controls: omit --against")]
+    NeedsTemporaryCluster(&'static str),
+    /// The case needs replaced connectors.
+    #[error("{0} separates a worker from a script's tables: name the script with --job")]
+    NeedsScript(&'static str),
+    /// The case changes the built-in job.
+    #[error("{0} applies only to the built-in job: omit --job, or choose another case")]
+    NeedsBuiltInJob(&'static str),
+    /// A real cluster's processes cannot inject the case.
+    #[error("{0} cannot run on a real cluster: drill it on a temporary one, with --job instead of --rest")]
+    NotOnRealCluster(&'static str),
     #[error("{0} needs more than one coordinator")]
     NeedsFollower(&'static str),
     /// The cluster has too few free slots.
@@ -151,6 +202,8 @@ pub enum NotSteady {
     Unhealthy(Box<Unhealthy>),
     #[error(transparent)]
     Rest(#[from] RestError),
+    #[error(transparent)]
+    Fixture(#[from] FixtureError),
     /// The probe of writes, or of reads, gets no response.
     #[error("no {0} has been served")]
     NotServed(&'static str),
@@ -170,6 +223,20 @@ pub enum NotSteady {
     /// The job has not passed the rows that it had emitted before the fault.
     #[error("the job has not caught up")]
     NotCaughtUp,
+    #[error("no leader responds")]
+    NoLeader,
+    /// A fault's victim is not as healthy as before.
+    #[error("{0} is not back in the cluster")]
+    NotBack(String),
+    /// A process that was told to end still runs.
+    #[error("the stopped process has not exited")]
+    StillRunning,
+    /// The input has ended, and the job has not.
+    #[error("the job has not finished")]
+    NotFinished,
+    /// The leader does not give a job's state.
+    #[error("the leader does not respond: {0}")]
+    NoResponse(String),
     /// The committed files have gaps.
     #[error("{0} rows are missing")]
     RowsMissing(u64),

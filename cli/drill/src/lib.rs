@@ -1,4 +1,5 @@
-//! `holdfast drill`: injects the same fault into a local cluster again and again, and measures what clients and output notice.
+//! `holdfast drill`: injects faults into a cluster, and measures what clients and output notice. [`run`] drills the built-in
+//! job, and [`own_job`] the user's script by a [`plan`].
 //!
 //! Faults and measurements come from outside: signals, sockets, files and REST. The moments in between (detection, election)
 //! come from the timestamps in the processes' logs. The evaluation is pure: [`stats`], [`rows`], [`cases`], [`result`],
@@ -6,6 +7,7 @@
 
 pub mod cases;
 mod change;
+mod checkpoints;
 mod cluster;
 mod error;
 mod events;
@@ -15,15 +17,24 @@ pub mod format;
 pub mod html;
 mod job;
 mod kv_probe;
+pub mod own_job;
+mod partition;
+pub mod plan;
+pub mod remote;
+pub mod report;
 pub mod result;
 pub mod rows;
 mod runner;
+pub mod seed;
 mod session;
+pub mod settings;
 pub mod slowdown;
 mod state;
 pub mod stats;
 mod storage;
 pub mod svg;
+pub mod timeline;
+pub mod verdict;
 mod watch;
 
 pub use error::{DrillError, NotSteady, UnsupportedCase};

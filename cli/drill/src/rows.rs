@@ -198,6 +198,13 @@ pub fn output_gap(rows: &[EmittedRow], parallelism: u64, from: i64, to: i64) -> 
         .unwrap_or((from, from))
 }
 
+/// The same before a fault at `fault`. Later rows are left out, because the gap that they end is the fault's.
+#[must_use]
+pub fn usual_output_gap(rows: &[EmittedRow], parallelism: u64, from: i64, fault: i64) -> (i64, i64) {
+    let before = &rows[..rows.partition_point(|row| row.at <= fault)];
+    output_gap(before, parallelism, from, fault)
+}
+
 /// The same for a job whose subtasks were replaced at `switch`, with the parallelism before and after. The gap between them
 /// lasts from the last row of the old subtask that stopped first to the first row of the new one that began last.
 #[must_use]
@@ -298,6 +305,16 @@ mod tests {
             (account.lost(), account.doubled(), account.unparsable()),
             (1, 1, 1)
         );
+    }
+
+    #[test]
+    fn the_baseline_leaves_out_the_gap_of_the_fault() {
+        let mut emitted = EmittedRows::default();
+        for (number, at) in (0..).zip([0, 40, 80, 10_900]) {
+            emitted.take(at, number);
+        }
+        assert_eq!(output_gap(emitted.rows(), 1, 100, 11_000), (80, 10_900));
+        assert_eq!(usual_output_gap(emitted.rows(), 1, 0, 100), (0, 40));
     }
 
     #[test]

@@ -1,12 +1,12 @@
 //! Runs the cases of a drill, on as few clusters as they allow, and collects the measurements.
 
-use crate::cases::{self, DrillCase, FailoverTiming};
-use crate::cluster::DrillCluster;
+use crate::cases::{self, CaseTarget, DrillCase, FailoverTiming};
+use crate::cluster::{ClusterRequirements, DrillCluster, RelayedLinks};
 use crate::format::ms;
 use crate::result::{CaseResult, FaultMeasurement};
 use crate::session::DrillSession;
 use crate::slowdown::{self, Slowdown};
-use crate::{DrillError, change, fault};
+use crate::{DrillError, UnsupportedCase, change, fault, settings};
 use holdfast_common::config::{Configuration, options};
 use holdfast_local::Console;
 use holdfast_local::exit::Exit;
@@ -18,8 +18,8 @@ use tokio::sync::watch;
 
 #[derive(Debug, Clone)]
 pub struct DrillOptions {
-    /// The case, or [`DrillCase::All`].
-    pub case: DrillCase,
+    /// The cases, and groups of them.
+    pub cases: Vec<DrillCase>,
     /// Faults per case.
     pub runs: u32,
     /// Rows per second of the job.
@@ -58,13 +58,15 @@ pub struct DrillRun {
     pub cases: Vec<CaseResult>,
     /// The timing of the last cluster; `None` if none came up.
     pub timing: Option<FailoverTiming>,
+    /// The settings of the last cluster.
+    pub settings: Configuration,
     /// [`Exit::Ok`], [`Exit::Interrupted`], or the error that ended the drill.
     pub outcome: Result<Exit, DrillError>,
 }
 
 struct CaseGroup {
     cases: Vec<DrillCase>,
-    relays: bool,
+    relays: RelayedLinks,
     /// Of a slow case, which has a cluster for each run: what is slow, and the run's number.
     slow_run: Option<(Slowdown, u32)>,
 }
@@ -79,14 +81,11 @@ fn slowdown_of(drill: &DrillOptions, case: DrillCase) -> Option<Slowdown> {
 }
 
 fn groups(drill: &DrillOptions) -> Vec<CaseGroup> {
-    let wanted = match drill.case {
-        DrillCase::All => cases::ALL.to_vec(),
-        one => vec![one],
-    };
+    let wanted = cases::expand(&drill.cases, CaseTarget::BuiltInJob);
     if matches!(drill.target, DrillTarget::Existing(_)) {
         return vec![CaseGroup {
             cases: wanted,
-            relays: false,
+            relays: RelayedLinks::None,
             slow_run: None,
         }];
     }
@@ -94,13 +93,17 @@ fn groups(drill: &DrillOptions) -> Vec<CaseGroup> {
     let slow_runs = slow.into_iter().flat_map(|case| {
         (1..=drill.runs).map(move |number| CaseGroup {
             cases: vec![case],
-            relays: case == DrillCase::SlowNetwork,
+            relays: RelayedLinks::of(case),
             slow_run: slowdown_of(drill, case).map(|slowdown| (slowdown, number)),
         })
     });
-    let (cutting, plain): (Vec<_>, Vec<_>) = others.into_iter().partition(|case| cases::needs_relays(*case));
-    [(plain, false), (cutting, true)]
+    // A relay costs time, so a case gets only those that it needs.
+    [RelayedLinks::None, RelayedLinks::Coordinators, RelayedLinks::All]
         .into_iter()
+        .map(|relays| {
+            let cases = others.iter().filter(|case| RelayedLinks::of(**case) == relays);
+            (cases.copied().collect::<Vec<_>>(), relays)
+        })
         .filter(|(cases, _)| !cases.is_empty())
         .map(|(cases, relays)| CaseGroup {
             cases,
@@ -116,8 +119,16 @@ pub async fn run(drill: &DrillOptions, stopping: watch::Receiver<bool>) -> Drill
     let mut run = DrillRun {
         cases: Vec::new(),
         timing: None,
+        settings: Configuration::new(),
         outcome: Ok(Exit::Ok),
     };
+    if let Some(case) = drill.cases.iter().find(|case| cases::cuts_tables(**case)) {
+        run.outcome = Err(UnsupportedCase::NeedsScript(cases::name(*case)).into());
+        return run;
+    }
+    if let DrillTarget::Temporary { settings, .. } = &drill.target {
+        settings::report_dropped(settings, drill.console);
+    }
     for group in groups(drill) {
         run.outcome = run_group(drill, &group, &mut run, stopping.clone()).await;
         if !matches!(run.outcome, Ok(Exit::Ok)) {
@@ -141,16 +152,16 @@ async fn run_group(
             scratch,
             secure,
         } => {
-            DrillCluster::start(
+            let requirements = ClusterRequirements {
                 settings,
                 scratch,
-                *secure,
-                group.relays,
-                group.slow_run.map(|(slowdown, _)| slowdown),
-                &mut stopping,
-                drill.console,
-            )
-            .await?
+                secure: *secure,
+                slots_min: 1,
+                relays: group.relays,
+                slowdown: group.slow_run.map(|(slowdown, _)| slowdown),
+                input: None,
+            };
+            DrillCluster::start(&requirements, &mut stopping, drill.console).await?
         }
     };
     let Some(cluster) = cluster else {
@@ -168,13 +179,14 @@ async fn run_group(
     for case in &group.cases {
         match fault::check_supported(*case, &cluster).and(change::check_supported(*case, &cluster).await) {
             Ok(()) => supported.push(*case),
-            Err(reason) if drill.case == DrillCase::All => cluster.report(&format!("skipped: {reason}")),
+            Err(reason) if !drill.cases.contains(case) => cluster.report(&format!("skipped: {reason}")),
             Err(reason) => {
                 cluster.stop(false).await;
                 return Err(reason.into());
             }
         }
     }
+    run.settings = cluster.settings.clone();
     let timing = *run.timing.insert(FailoverTiming::of(&cluster.settings)?);
     let session = match DrillSession::open(cluster, drill, timing, Timebase::new()).await {
         Ok(session) => session,

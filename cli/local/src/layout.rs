@@ -40,6 +40,8 @@ pub struct ProcessSpec {
     pub config: Configuration,
     /// Arguments behind that of the configuration file.
     pub extra_args: Vec<String>,
+    /// Whether the settings in the supervisor's environment reach the process, where they override its file.
+    pub inherits_settings: bool,
     pub working_dir: PathBuf,
 }
 
@@ -265,6 +267,7 @@ fn process_spec(
         config_file: config_path(dir, name),
         config,
         extra_args: Vec::new(),
+        inherits_settings: true,
         working_dir: layout.working_dir.clone(),
     }
 }

@@ -62,6 +62,7 @@ pub fn process_specs(dir: &Path, config: &Configuration) -> Result<Vec<ProcessSp
         config_file: settings_path(dir),
         config: config.clone(),
         extra_args: Vec::new(),
+        inherits_settings: true,
         working_dir: dir.parent().unwrap_or(dir).to_owned(),
     };
     Ok(entries.into_iter().map(spec).collect())

@@ -1,40 +1,38 @@
 //! One fault after another: wait for a steady state, inject the fault at a random moment, wait for the recovery, and measure
 //! what was observed in between.
 
-mod checkpoints;
+mod measure;
 mod slow;
+mod workload;
 
 use crate::cases::{self, DrillCase, FailoverTiming};
 use crate::change::JobChange;
-use crate::cluster::DrillCluster;
-use crate::events::{self, LogTimestamps};
+use crate::checkpoints::CompletedCheckpoints;
+use crate::cluster::{DrillCluster, POLL_INTERVAL, RECOVERY_TIMEOUT, running};
 use crate::fault::{self, PreparedFault};
-use crate::kv_probe::{KvOperation, KvProbe};
-use crate::result::{FailoverTimes, FailoverTrace, FaultMeasurement};
-use crate::rows::{self, EmittedRow, SPLITS};
-use crate::slowdown::{Slowdown, SlowdownMeasurement};
+use crate::kv_probe::KvProbe;
+use crate::result::FaultMeasurement;
+use crate::rows;
+use crate::slowdown::SlowdownMeasurement;
 use crate::state::DrillState;
 use crate::watch::OutputWatcher;
-use crate::{DrillError, DrillOptions, NotSteady, fill, job, stats};
-use checkpoints::CompletedCheckpoints;
+use crate::{DrillError, DrillOptions, NotSteady, fill};
 use holdfast_common::clock::Random;
-use holdfast_local::probe::ProbeSample;
 use holdfast_local::random::SystemRandom;
-use holdfast_local::time::{Timebase, longest_gap, millis};
-use holdfast_rest::model::{ClusterInfo, JobDetails, VertexInfo};
+use holdfast_local::time::Timebase;
+use holdfast_rest::model::{ClusterInfo, JobDetails};
+use measure::starts;
 use std::collections::BTreeSet;
 use std::convert::Infallible;
 use std::path::PathBuf;
 use std::time::Duration;
 use tokio::time::{Instant, sleep};
+use workload::Workload;
 
 /// How long the cluster must be steady before a fault.
 const STEADY_FOR: Duration = Duration::from_secs(3);
-/// How long a cluster may take to become steady, or to recover.
-const TIMEOUT: Duration = Duration::from_secs(90);
 /// The timeout grows by a second for this many keys of state, which a restore from slow storage reads first.
 const KEYS_PER_SECOND: u64 = 100_000;
-const POLL_INTERVAL: Duration = Duration::from_millis(100);
 /// A cluster that serves no request for this long is not steady.
 const SERVED_US: i64 = 500_000;
 /// What is measured of the time before a fault.
@@ -43,8 +41,6 @@ const BEFORE_US: i64 = 1_000_000;
 const AFTER: Duration = Duration::from_millis(500);
 /// Rows may be missing for so long after a fault, while commits complete, before they count as lost.
 const MISSING_ROWS_GRACE_US: i64 = 20_000_000;
-/// A slow case adds so many of its delays to the probes' timeouts: a write may queue behind others before it needs its own two.
-const PROBE_TIMEOUT_DELAYS: u32 = 6;
 /// Moments are kept for this long and one checkpoint interval, so that the last commit is among them.
 const KEEP_US: i64 = 5_000_000;
 
@@ -87,83 +83,6 @@ struct Injection {
     switch: Option<(i64, (u32, u32))>,
     /// Of a slow case: what was observed while it lasted.
     slowdown: Option<SlowdownMeasurement>,
-}
-
-/// Heals a fault when dropped, so that an interrupted drill leaves no process paused or partitioned.
-struct HealOnDrop<'a> {
-    fault: &'a PreparedFault,
-    cluster: &'a DrillCluster,
-}
-
-impl Drop for HealOnDrop<'_> {
-    fn drop(&mut self) {
-        if let Err(failure) = self.fault.heal(self.cluster) {
-            self.cluster.report(&failure.to_string());
-        }
-    }
-}
-
-struct Workload {
-    writes: KvProbe,
-    reads: KvProbe,
-    watch: OutputWatcher,
-    job: String,
-    script: String,
-    parallelism: u32,
-}
-
-impl Workload {
-    async fn start(
-        cluster: &DrillCluster,
-        drill: &DrillOptions,
-        state: Option<DrillState>,
-        out: &std::path::Path,
-        time: Timebase,
-    ) -> Result<Self, DrillError> {
-        let view = wait_healthy(cluster).await?;
-        let free: u32 = view.workers.iter().map(|w| w.free_slots).sum();
-        let parallelism = free.min(2);
-        if parallelism == 0 {
-            return Err(DrillError::NoFreeSlot);
-        }
-        let logs: Vec<PathBuf> = cluster.processes()?.into_iter().map(|p| p.log.into()).collect();
-        let committed = out.join("committed");
-        let watch = OutputWatcher::start(&logs, &committed, SPLITS, state, time);
-        let script = match state {
-            Some(state) => state.script(drill.load, parallelism, &committed),
-            None => job::script(drill.load, parallelism, &committed),
-        };
-        let script = match cluster.slowdown {
-            Some(Slowdown::Worker) => job::with_work(&script),
-            _ => script,
-        };
-        let script = job::with_interval(&script, drill.checkpoint_interval);
-        let job = cluster.submit(&script).await?;
-        let extra_timeout =
-            cluster.slowdown.and_then(Slowdown::delay).unwrap_or_default() * PROBE_TIMEOUT_DELAYS;
-        let writes = KvProbe::start(
-            KvOperation::Write,
-            &cluster.rpc,
-            cluster.tls()?,
-            extra_timeout,
-            time,
-        )?;
-        let reads = KvProbe::start(
-            KvOperation::Read,
-            &cluster.rpc,
-            cluster.tls()?,
-            extra_timeout,
-            time,
-        )?;
-        Ok(Self {
-            writes,
-            reads,
-            watch,
-            job,
-            script,
-            parallelism,
-        })
-    }
 }
 
 impl DrillSession {
@@ -224,7 +143,7 @@ impl DrillSession {
     }
 
     fn timeout(&self) -> Duration {
-        TIMEOUT + Duration::from_secs(self.state.map_or(0, |state| state.keys / KEYS_PER_SECOND))
+        RECOVERY_TIMEOUT + Duration::from_secs(self.state.map_or(0, |state| state.keys / KEYS_PER_SECOND))
     }
 
     /// Waits until the job has its state, if it is to have any.
@@ -264,11 +183,9 @@ impl DrillSession {
         let mut injection = match JobChange::of(case, number, &self.script, self.parallelism) {
             Some(change) => self.change(change).await?,
             None => {
-                self.inject(
-                    case,
-                    fault::choose(case, number, &self.cluster, &view, &before.workers)?,
-                )
-                .await?
+                let worker = fault::longest_running(&self.cluster, &before.workers)?;
+                let fault = fault::choose(case, number.into(), &self.cluster, &view, &[worker])?;
+                self.inject(case, fault).await?
             }
         };
         // Until a change is complete, rows and checkpoints may be those of the old tasks. So they may in a slow case.
@@ -283,8 +200,11 @@ impl DrillSession {
             source: Box::new(source),
         })?;
         sleep(AFTER).await;
+        if cases::is_partition(case) {
+            self.cluster.unblock_workers().await?;
+        }
         if let Some(slowdown) = &mut injection.slowdown {
-            slowdown.elections = wait_healthy(&self.cluster).await?.term.saturating_sub(view.term);
+            slowdown.elections = self.cluster.wait_healthy().await?.term.saturating_sub(view.term);
         }
         let unparsable = self.watch.with(|seen| seen.committed.unparsable());
         if unparsable > 0 {
@@ -295,12 +215,7 @@ impl DrillSession {
 
     async fn inject(&self, case: DrillCase, fault: PreparedFault) -> Result<Injection, DrillError> {
         let at = self.time.now();
-        // A fault that could not be injected needs no healing.
-        fault.inject(&self.cluster)?;
-        let guard = HealOnDrop {
-            fault: &fault,
-            cluster: &self.cluster,
-        };
+        let guard = fault.inject(&self.cluster)?;
         let (healed, slowdown) = match self.cluster.slowdown {
             Some(slowdown) => {
                 let observed = tokio::select! {
@@ -313,7 +228,7 @@ impl DrillSession {
             None => (self.fault_duration(case, guard).await, None),
         };
         Ok(Injection {
-            victim: fault.victim,
+            victim: fault.victims.join(" and "),
             at,
             healed,
             switch: None,
@@ -336,7 +251,7 @@ impl DrillSession {
         })
     }
 
-    async fn fault_duration(&self, case: DrillCase, guard: HealOnDrop<'_>) -> Option<i64> {
+    async fn fault_duration(&self, case: DrillCase, guard: fault::ActiveFault<'_>) -> Option<i64> {
         sleep(cases::fault_duration(case, &self.timing)?).await;
         drop(guard);
         Some(self.time.now())
@@ -473,165 +388,4 @@ impl DrillSession {
         running(&job)?;
         Ok((job, complete))
     }
-
-    fn measure(
-        &self,
-        case: DrillCase,
-        number: u32,
-        Injection {
-            victim,
-            at,
-            healed,
-            switch,
-            slowdown,
-        }: Injection,
-        before: &Baseline,
-        (job, checkpoint_ms): (&JobDetails, i64),
-    ) -> FaultMeasurement {
-        let end = self.time.now();
-        let from = at - BEFORE_US;
-        let (writes, reads) = (
-            self.writes.probe.since(from - BEFORE_US),
-            self.reads.probe.since(from - BEFORE_US),
-        );
-        let (emitted, commits, events, lost, doubled) = self.watch.with(|seen| {
-            (
-                seen.emissions.rows().to_vec(),
-                seen.commits.clone(),
-                seen.events.clone(),
-                seen.committed.lost(),
-                seen.committed.doubled(),
-            )
-        });
-        let mut timestamps = events::timestamps(&events, self.time.to_unix(at), cases::hits_leader(case));
-        // What counts after the loss of a machine is when the other workers have found the new leader.
-        if let (DrillCase::Machine, Some(healed)) = (case, healed) {
-            let mut during = events.clone();
-            during.retain(|event| event.unix_us < self.time.to_unix(healed));
-            timestamps.reattached = events::timestamps(&during, self.time.to_unix(at), true).reattached;
-        }
-        let (subtasks_before, subtasks) = switch
-            .map_or((self.parallelism, self.parallelism), |(_, parallelism)| {
-                parallelism
-            });
-        let (subtasks_before, subtasks) = (u64::from(subtasks_before), u64::from(subtasks));
-        // After a restart, rows that the old tasks still emitted do not count.
-        let began = timestamps
-            .restarted
-            .map_or(at, |unix_us| self.time.of_unix(unix_us));
-        let output = match switch {
-            Some((switch, _)) => {
-                rows::output_gap_across(&emitted, (subtasks_before, subtasks), at, switch, end)
-            }
-            None => rows::output_gap(&emitted, subtasks, at, end),
-        };
-        let since = |moment: i64| millis(moment - at);
-        // A paused worker can only reattach once it is resumed.
-        let free = healed.filter(|_| case == DrillCase::WorkerSilent).unwrap_or(at);
-        let gap = |(begin, end): (i64, i64)| millis(end - begin);
-        let checkpoint = self.time.of_unix(checkpoint_ms.saturating_mul(1000));
-        let moments = FailoverTimes {
-            first_write: self.writes.probe.first_success(at).map(since),
-            first_read: self.reads.probe.first_success(at).map(since),
-            first_record: rows::first_output(&emitted, subtasks, began).map(since),
-            caught_up: rows::caught_up(&emitted, switch.map_or(at, |(switch, _)| switch), began).map(since),
-            next_checkpoint: Some(since(checkpoint)),
-            next_commit: rows::next_commit(&commits, checkpoint).map(since),
-            healed: healed.map(since),
-            ..self.stamped(timestamps, at, free)
-        };
-        FaultMeasurement {
-            number,
-            victim,
-            moments,
-            write_gap_ms: millis(self.writes.probe.longest_gap_us(at, end)),
-            read_gap_ms: millis(self.reads.probe.longest_gap_us(at, end)),
-            output_gap_ms: gap(output),
-            output_gap_from_ms: since(output.0),
-            usual_output_gap_ms: gap(rows::output_gap(&emitted, subtasks_before, from, at)),
-            commit_gap_ms: gap(longest_gap(commits.iter().copied(), at, end)),
-            usual_write_ms: usual_latency(&writes, from, at),
-            tasks_restarted: restarted(before, job),
-            records_replayed: replayed(&emitted, at, end, self.load),
-            rows_lost: lost.saturating_sub(before.lost),
-            rows_doubled: doubled - before.doubled,
-            state_bytes: before.state_bytes,
-            slowdown,
-            strip: FailoverTrace::of(&writes, &reads, &emitted, &commits, (from, at, end)),
-        }
-    }
-
-    fn stamped(&self, timestamps: LogTimestamps, at: i64, free: i64) -> FailoverTimes {
-        let since = |unix_us: i64| millis(self.time.of_unix(unix_us) - at);
-        FailoverTimes {
-            detected: timestamps.detected.map(since),
-            elected: timestamps.elected.map(since),
-            claimed: timestamps.claimed.map(since),
-            deployed: timestamps.restarted.map(since),
-            reattached: timestamps
-                .reattached
-                .map(|unix_us| millis((self.time.of_unix(unix_us) - free).max(0))),
-            ..FailoverTimes::default()
-        }
-    }
-}
-
-/// A cluster that has just been started may have workers that are known and still on their way.
-async fn wait_healthy(cluster: &DrillCluster) -> Result<ClusterInfo, DrillError> {
-    let give_up = Instant::now() + TIMEOUT;
-    loop {
-        match cluster.check_health().await {
-            Ok(view) => return Ok(view),
-            Err(reason) if Instant::now() >= give_up => return Err(reason.into()),
-            Err(_) => sleep(POLL_INTERVAL).await,
-        }
-    }
-}
-
-fn running(job: &JobDetails) -> Result<(), NotSteady> {
-    let still = job
-        .vertices
-        .iter()
-        .flat_map(|v| &v.subtasks)
-        .filter(|s| s.status != "RUNNING" && s.status != "FINISHED")
-        .count();
-    if job.state == "RUNNING" && still == 0 && !job.vertices.is_empty() {
-        return Ok(());
-    }
-    Err(NotSteady::JobNotRunning {
-        state: job.state.clone(),
-        tasks: still,
-    })
-}
-
-/// When each task started.
-fn starts(job: &JobDetails) -> Vec<(String, u32, i64)> {
-    let of = |v: &VertexInfo| {
-        let tasks = v.subtasks.iter().map(|s| (v.id.clone(), s.subtask, s.start_time));
-        tasks.collect::<Vec<_>>()
-    };
-    job.vertices.iter().flat_map(of).collect()
-}
-
-/// Tasks that were started again: by new attempts, or, within one, by their start time.
-fn restarted(before: &Baseline, job: &JobDetails) -> u64 {
-    let now = starts(job);
-    let attempts = u64::from(job.attempt.saturating_sub(before.attempt));
-    if attempts > 0 {
-        return attempts * now.len() as u64;
-    }
-    now.iter().filter(|task| !before.starts.contains(task)).count() as u64
-}
-
-/// Rows that were emitted again; where not every row is printed, as many times the number seen.
-fn replayed(rows: &[EmittedRow], from: i64, to: i64, load: u64) -> u64 {
-    rows::replayed(rows, from, to) * job::printed_one_in(load)
-}
-
-fn usual_latency(samples: &[ProbeSample], from: i64, to: i64) -> f64 {
-    let steady = samples
-        .iter()
-        .filter(|s| s.ok && (from..to).contains(&s.sent) && s.done < to);
-    let latencies: Vec<f64> = steady.map(|s| millis(s.done - s.sent)).collect();
-    stats::p50(&latencies).unwrap_or(0.0)
 }

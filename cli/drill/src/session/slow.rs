@@ -1,6 +1,8 @@
 //! Observes a slow case while its fault lasts: until the cluster has moved away from the slow member, or for a fixed time.
 
-use super::{BEFORE_US, DrillSession, POLL_INTERVAL, usual_latency};
+use super::measure::usual_latency;
+use super::{BEFORE_US, DrillSession};
+use crate::cluster::{POLL_INTERVAL, running};
 use crate::events;
 use crate::job::WORK_PER_MARK;
 use crate::slowdown::{self, DrillThroughput, Slowdown, SlowdownMeasurement};
@@ -79,7 +81,7 @@ impl DrillSession {
             };
             let mut tasks = job.vertices.iter().flat_map(|vertex| &vertex.subtasks);
             let has_left = tasks.all(|task| worker.resource_id.as_ref() != Some(&task.taskmanager_id));
-            moved = (has_left && super::running(&job).is_ok()).then(|| self.time.now());
+            moved = (has_left && running(&job).is_ok()).then(|| self.time.now());
         }
         let until = self.time.now();
         tokio::time::sleep_until(self.time.instant(until + THROUGHPUT_WINDOW_US).into()).await;

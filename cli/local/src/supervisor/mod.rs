@@ -10,7 +10,7 @@ use crate::layout::{self, ProcessSpec};
 use crate::settings::per_process_keys;
 use crate::{IoContext, Result, connect, lock, logs, pids};
 use events::SupervisorEvents;
-use holdfast_common::config::load::env_name;
+use holdfast_common::config::load::{env_name, from_environment};
 use holdfast_rest::client::{RestClient, RestRequest};
 use holdfast_rest::model::ClusterInfo;
 use policy::{ExitReason, ProcessRestartDecision, RestartHistory, can_lose, stop_order};
@@ -21,6 +21,10 @@ use std::time::{Duration, Instant};
 use tokio::process::Command;
 use tokio::sync::{broadcast, mpsc, watch};
 use tokio::task::JoinHandle;
+
+/// The variable with the supervisor's pid, for the children that it restarts. Processes reject unknown `HOLDFAST_` variables, and
+/// a child may be of an older version.
+pub const RESTARTER_VARIABLE: &str = "RESTARTED_BY_HOLDFAST_PID";
 
 /// How long a process may take to stop after SIGTERM.
 const STOP_TIMEOUT: Duration = Duration::from_secs(10);
@@ -238,6 +242,16 @@ impl LocalSupervisor {
         for (key, _) in per_process_keys() {
             command.env_remove(env_name(key));
         }
+        if !child.spec.inherits_settings {
+            let names = std::env::vars_os().filter_map(|(name, _)| name.into_string().ok());
+            for setting in from_environment(names.map(|name| (name, String::new()))).0 {
+                command.env_remove(env_name(&setting.key));
+            }
+        }
+        match self.restart_enabled {
+            true => command.env(RESTARTER_VARIABLE, std::process::id().to_string()),
+            false => command.env_remove(RESTARTER_VARIABLE),
+        };
         let mut process = command
             .arg(&entry.role)
             .arg("--config")

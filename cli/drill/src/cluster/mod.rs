@@ -1,33 +1,40 @@
 //! The cluster under test: the drill's own, or one that `up` has started.
 
+mod temporary;
+
+pub use temporary::{ClusterRequirements, RelayedLinks, WORKERS};
+
 use crate::slowdown::Slowdown;
-use crate::{DrillError, UnsupportedCase, storage};
+use crate::{DrillError, NotSteady, UnsupportedCase, storage};
 use holdfast_common::clock::Random;
-use holdfast_common::config::{ConfigError, Configuration, options};
+use holdfast_common::config::{Configuration, options};
+use holdfast_fixtures::FixtureRun;
 use holdfast_local::files::{self, ProcessEntry};
 use holdfast_local::health::{ClusterMonitor, Unhealthy};
-use holdfast_local::launcher::{self, LocalCluster};
-use holdfast_local::layout::LayoutOptions;
-use holdfast_local::links::{ClusterLinks, RelayClient, link_end, through_relays};
+use holdfast_local::launcher::LocalCluster;
+use holdfast_local::links::{ClusterLinks, RelayClient, link_end};
 use holdfast_local::random::SystemRandom;
 use holdfast_local::{Console, LocalError, connect};
-use holdfast_rest::client::{AttemptOutcome, Idempotency, Method, RestClient, RestError, RestRequest};
-use holdfast_rest::model::{CheckpointStatistics, ClusterInfo, JobDetails, JobExceptions, SubmittedJob};
+use holdfast_rest::client::{
+    AttemptOutcome, Idempotency, Method, RestClient, RestError, RestRequest, encode,
+};
+use holdfast_rest::model::{
+    BlocklistInfo, CheckpointStatistics, ClusterInfo, JobDetails, JobExceptions, SubmittedJob,
+};
 use holdfast_runtime::security::Endpoint;
 use holdfast_runtime::tls::TlsContext;
-use nix::sys::statfs::TMPFS_MAGIC;
 use serde::Deserialize;
+use serde::de::DeserializeOwned;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
-use tokio::sync::watch;
+use tokio::time::{Instant, sleep};
 
 const REQUEST_TIMEOUT: Duration = Duration::from_millis(500);
-/// Workers of the drill's own cluster, and their default slots: the job still fits after one worker is lost.
-const WORKERS: u32 = 3;
-const SLOTS: u32 = 2;
-/// The default for a slowdown: the job then exchanges its rows between two workers.
-const SLOWDOWN_SLOTS: u32 = 1;
+/// How long a cluster may take to become steady, or to recover.
+pub const RECOVERY_TIMEOUT: Duration = Duration::from_secs(90);
+/// Between two checks of a condition that a drill waits for.
+pub const POLL_INTERVAL: Duration = Duration::from_millis(100);
 /// The metric of a coordinator's current sync time.
 const SYNC_METRIC: &str = "holdfast_raft_sync_seconds";
 
@@ -41,6 +48,8 @@ pub struct DrillCluster {
     pub links: Option<ClusterLinks>,
     /// What it was prepared for.
     pub slowdown: Option<Slowdown>,
+    /// The files of its replaced connectors, if it has such.
+    pub fixtures: Option<FixtureRun>,
     client: RestClient,
     monitor: ClusterMonitor,
     console: Console,
@@ -49,89 +58,16 @@ pub struct DrillCluster {
 }
 
 impl DrillCluster {
-    /// Starts a cluster for the drill in a new directory below `scratch`. `None` if the drill is stopped before it is up.
-    ///
-    /// # Errors
-    /// If it does not become healthy.
-    pub async fn start(
-        settings: &Configuration,
-        scratch: &Path,
-        secure: bool,
-        relays: bool,
-        slowdown: Option<Slowdown>,
-        stopping: &mut watch::Receiver<bool>,
-        console: Console,
-    ) -> Result<Option<Self>, DrillError> {
-        let slots = slots(settings, slowdown.map_or(SLOTS, |_| SLOWDOWN_SLOTS))?;
-        let plural = if slots == 1 { "" } else { "s" };
-        (console.err)(&format!(
-            "starting a cluster: 3 coordinators, {WORKERS} workers with {slots} slot{plural} each"
-        ));
-        if nix::sys::statfs::statfs(scratch).is_ok_and(|disk| disk.filesystem_type() == TMPFS_MAGIC) {
-            (console.err)(&format!(
-                "note: {} is a tmpfs, so no write waits for a disk; use --scratch to name a directory on a disk",
-                scratch.display()
-            ));
-        }
-        let root = scratch.join(temporary_name());
-        let wanted = LayoutOptions {
-            coordinators: Some(3),
-            workers: Some(WORKERS),
-            slots: Some(slots),
-            has_new_settings: false,
-            secure,
-            zookeeper: false,
-        };
-        let prepare = || launcher::prepare(&root.join("cluster"), &wanted, settings);
-        if relays {
-            // Coordinators bootstrap only if all have the same peer addresses. Afterwards each can have its own relays.
-            match prepare()?.start(stopping, console).await? {
-                Some(bootstrapped) => bootstrapped.stop().await,
-                None => return Ok(abandoned(&root)),
-            }
-        }
-        let mut prepared = prepare()?;
-        let mut links = None;
-        if relays {
-            let mut net = through_relays(&mut prepared.specs).await?;
-            if matches!(slowdown, Some(Slowdown::Network(_))) {
-                prepared.relay_data_ports(&mut net).await?;
-            }
-            links = Some(ClusterLinks::InProcess(net));
-        }
-        if matches!(slowdown, Some(Slowdown::Disk(_))) {
-            for spec in prepared
-                .specs
-                .iter_mut()
-                .filter(|spec| spec.entry.role == "coordinator")
-            {
-                let file = sync_delay_file(&spec.entry).display().to_string();
-                spec.extra_args = vec!["--drill-sync-delay-file".to_owned(), file];
-            }
-        }
-        let dir = prepared.dir.clone();
-        let Some(running) = prepared.start(stopping, console).await? else {
-            return Ok(abandoned(&root));
-        };
-        match Self::connect(dir, settings.clone(), links, console) {
-            Ok(cluster) => Ok(Some(Self {
-                own: Some((running, root)),
-                slowdown,
-                ..cluster
-            })),
-            Err(error) => {
-                running.stop().await;
-                Err(error)
-            }
-        }
-    }
-
     /// Attaches to a cluster that `up` has started in `dir`, which is canonical.
     ///
     /// # Errors
     /// If none is running there, or none of its coordinators responds.
     pub async fn attach(dir: &Path, console: Console) -> Result<Self, DrillError> {
-        let settings = effective_settings(&connect::client(dir)?).await?;
+        let client = connect::client(dir).map_err(|error| match error {
+            LocalError::NotRunning { dir } => DrillError::NoCluster { dir },
+            other => other.into(),
+        })?;
+        let settings = effective_settings(&client).await?;
         let links = RelayClient::of_directory(dir)?.map(ClusterLinks::Remote);
         Self::connect(dir.to_owned(), settings, links, console)
     }
@@ -152,6 +88,7 @@ impl DrillCluster {
             console,
             own: None,
             slowdown: None,
+            fixtures: None,
         })
     }
 
@@ -213,6 +150,63 @@ impl DrillCluster {
         self.monitor.check(&self.processes()?).await
     }
 
+    /// Waits until every process is healthy. A new cluster may have workers that are known and still on their way.
+    ///
+    /// # Errors
+    /// The first process that is not healthy in time.
+    pub async fn wait_healthy(&self) -> Result<ClusterInfo, DrillError> {
+        let give_up = Instant::now() + RECOVERY_TIMEOUT;
+        loop {
+            match self.check_health().await {
+                Ok(view) => return Ok(view),
+                Err(reason) if Instant::now() >= give_up => return Err(reason.into()),
+                Err(_) => sleep(POLL_INTERVAL).await,
+            }
+        }
+    }
+
+    /// Sends one GET to the leader of `view`. Unlike the other requests, it never waits long for a paused coordinator.
+    ///
+    /// # Errors
+    /// If the leader does not give the answer in time.
+    pub async fn ask_leader<T: DeserializeOwned>(
+        &self,
+        view: &ClusterInfo,
+        path: &str,
+    ) -> Result<T, NotSteady> {
+        let leader = view.coordinators.iter().find(|one| Some(one.id) == view.leader);
+        let address = &leader.ok_or(Unhealthy::NoLeader)?.rest;
+        let request = RestRequest::get(path);
+        match self
+            .client
+            .send_once(address, &request, 4 * REQUEST_TIMEOUT)
+            .await
+        {
+            AttemptOutcome::Response { status, body, .. } if status.is_success() => {
+                serde_json::from_slice(&body).map_err(|error| NotSteady::NoResponse(error.to_string()))
+            }
+            other => Err(NotSteady::NoResponse(other.to_string())),
+        }
+    }
+
+    /// Takes all workers of the drill's own cluster off the blocklist, where a fault would leave them for minutes. The next
+    /// fault then meets a whole cluster.
+    ///
+    /// # Errors
+    /// If no coordinator responds.
+    pub async fn unblock_workers(&self) -> Result<(), RestError> {
+        if !self.is_own() {
+            return Ok(());
+        }
+        let blocklist: BlocklistInfo = self.client.read(&RestRequest::get("/v1/blocklist")).await?;
+        for block in blocklist.blocked {
+            let path = format!("/v1/blocklist/{}", encode(&block.id));
+            let request = RestRequest::new(Method::DELETE, path, Idempotency::Idempotent);
+            self.client.call(&request).await?;
+        }
+        Ok(())
+    }
+
     /// The sync time that a coordinator's metrics show; `None` if it does not respond.
     pub async fn sync_time(&self, coordinator: &ProcessEntry) -> Option<Duration> {
         let request = RestRequest::get("/metrics");
@@ -270,6 +264,14 @@ impl DrillCluster {
     /// If it is rejected, or no coordinator responds.
     pub async fn call(&self, call: &RestRequest) -> Result<serde_json::Value, DrillError> {
         Ok(self.client.call(call).await?)
+    }
+
+    /// The same with a typed response.
+    ///
+    /// # Errors
+    /// As [`Self::call`].
+    pub async fn read<T: DeserializeOwned>(&self, call: &RestRequest) -> Result<T, DrillError> {
+        Ok(self.client.read(call).await?)
     }
 
     /// Cancels the job, if the cluster can.
@@ -349,19 +351,22 @@ pub fn new_request_id() -> String {
     format!("drill-{:032x}", SystemRandom.next_u128())
 }
 
-/// A cluster that never came to be leaves nothing behind.
-fn abandoned(root: &Path) -> Option<DrillCluster> {
-    let _ = std::fs::remove_dir_all(root);
-    None
-}
-
-/// Slots of each worker of an own cluster.
-fn slots(settings: &Configuration, default: u32) -> Result<u32, ConfigError> {
-    if settings.is_set(options::TM_SLOTS.info.key) {
-        settings.get(&options::TM_SLOTS)
-    } else {
-        Ok(default)
+/// Checks that a job and all its tasks run.
+///
+/// # Errors
+/// If they do not.
+pub fn running(job: &JobDetails) -> Result<(), NotSteady> {
+    let tasks = job.vertices.iter().flat_map(|vertex| &vertex.subtasks);
+    let waiting = tasks
+        .filter(|task| task.status != "RUNNING" && task.status != "FINISHED")
+        .count();
+    if job.state == "RUNNING" && waiting == 0 && !job.vertices.is_empty() {
+        return Ok(());
     }
+    Err(NotSteady::JobNotRunning {
+        state: job.state.clone(),
+        tasks: waiting,
+    })
 }
 
 /// A setting as `/jobmanager/config` shows it.
@@ -372,7 +377,7 @@ struct ClusterSetting {
 }
 
 /// The settings of a running coordinator: only itself knows what its environment has laid over its file.
-async fn effective_settings(client: &RestClient) -> Result<Configuration, DrillError> {
+pub async fn effective_settings(client: &RestClient) -> Result<Configuration, DrillError> {
     let shown: Vec<ClusterSetting> = client.read(&RestRequest::get("/v1/jobmanager/config")).await?;
     Configuration::from_pairs(shown.iter().map(|s| (&s.key, &s.value))).map_err(DrillError::ForeignSettings)
 }
@@ -390,17 +395,4 @@ fn for_clients(processes: &[ProcessEntry], links: Option<&ClusterLinks>) -> Resu
     Ok(coordinators
         .map(|(to, address)| relayed.get(&to).cloned().unwrap_or(address))
         .collect())
-}
-
-#[cfg(test)]
-mod tests {
-    #![allow(clippy::unwrap_used)]
-    use super::*;
-
-    #[test]
-    fn slots_are_the_settings_or_the_drills() {
-        assert_eq!(slots(&Configuration::new(), SLOTS), Ok(SLOTS));
-        let settings = Configuration::from_pairs([("taskmanager.numberOfTaskSlots", "5")]).unwrap();
-        assert_eq!(slots(&settings, SLOTS), Ok(5));
-    }
 }

@@ -1,159 +1,16 @@
-//! What each case does, what it needs, and the time below which no implementation with the same timing can be. Pure.
+//! The time below which no implementation with the same timing can be, and how long a fault lasts with that timing. Pure.
 
+use super::{DrillCase, is_partition};
 use holdfast_common::config::{ConfigError, Configuration, options, validation};
 use holdfast_raft::TimingProfile;
 use std::time::Duration;
 
-/// What `drill` does to a cluster.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, clap::ValueEnum)]
-pub enum DrillCase {
-    /// kill -9 of the leading coordinator
-    Leader,
-    /// SIGTERM to the leading coordinator
-    LeaderGraceful,
-    /// kill -9 of a follower
-    Follower,
-    /// kill -9 of a worker that has tasks
-    Worker,
-    /// SIGTERM to a worker that has tasks
-    WorkerGraceful,
-    /// SIGSTOP to a worker that has tasks; its connections stay open
-    WorkerSilent,
-    /// The leader is cut off from all coordinators and workers for 3 s
-    PartitionLeader,
-    /// The leader is paused (SIGSTOP) for 3 s
-    PauseLeader,
-    /// All cases
-    All,
-    /// Snapshot storage fails for 5 s
-    StorageOutage,
-    /// One link is cut for 1 s: from the leader to a follower or to a worker, in turn
-    Blip,
-    /// The job is rescaled from 2 subtasks to 4 and back, in turn; an odd number of runs is rounded up
-    Rescale,
-    /// The job's script is updated with a filter that drops no row, and keeps all state
-    Update,
-    /// The leader's syncs become slow, until leadership has moved
-    SlowDisk,
-    /// The round trips between all processes become slow for 8 s
-    SlowNetwork,
-    /// A worker that has tasks gets a tenth of its CPU, until the job has left it
-    SlowWorker,
-    /// SIGSTOP to the leader and to a worker that has tasks, as if their machine were lost
-    Machine,
-}
-
-/// The job's checkpoint interval, unless the user chooses.
-pub const DEFAULT_CHECKPOINT_INTERVAL: Duration = Duration::from_secs(1);
-/// What `slow-disk` adds to a sync, unless the user chooses.
-pub const DEFAULT_SYNC_DELAY: Duration = Duration::from_millis(500);
-/// What `slow-network` adds to a round trip, unless the user chooses.
-pub const DEFAULT_ROUND_TRIP: Duration = Duration::from_millis(100);
-
-/// All cases, in the order in which `all` runs them: those that need a cluster with cuttable links, and then the slow ones, last.
-pub const ALL: [DrillCase; 16] = [
-    DrillCase::Leader,
-    DrillCase::LeaderGraceful,
-    DrillCase::PauseLeader,
-    DrillCase::Follower,
-    DrillCase::Worker,
-    DrillCase::WorkerGraceful,
-    DrillCase::WorkerSilent,
-    DrillCase::Machine,
-    DrillCase::StorageOutage,
-    DrillCase::Rescale,
-    DrillCase::Update,
-    DrillCase::PartitionLeader,
-    DrillCase::Blip,
-    DrillCase::SlowDisk,
-    DrillCase::SlowNetwork,
-    DrillCase::SlowWorker,
-];
-
-/// The case's name on the command line.
-#[must_use]
-pub fn name(case: DrillCase) -> &'static str {
-    match case {
-        DrillCase::Leader => "leader",
-        DrillCase::LeaderGraceful => "leader-graceful",
-        DrillCase::Follower => "follower",
-        DrillCase::Worker => "worker",
-        DrillCase::WorkerGraceful => "worker-graceful",
-        DrillCase::WorkerSilent => "worker-silent",
-        DrillCase::Machine => "machine",
-        DrillCase::PartitionLeader => "partition-leader",
-        DrillCase::PauseLeader => "pause-leader",
-        DrillCase::All => "all",
-        DrillCase::StorageOutage => "storage-outage",
-        DrillCase::Blip => "blip",
-        DrillCase::Rescale => "rescale",
-        DrillCase::Update => "update",
-        DrillCase::SlowDisk => "slow-disk",
-        DrillCase::SlowNetwork => "slow-network",
-        DrillCase::SlowWorker => "slow-worker",
-    }
-}
-
-/// What the case does.
-#[must_use]
-pub fn about(case: DrillCase) -> &'static str {
-    match case {
-        DrillCase::Leader => "kill -9 of the leading coordinator",
-        DrillCase::LeaderGraceful => "SIGTERM to the leading coordinator",
-        DrillCase::Follower => "kill -9 of a follower",
-        DrillCase::Worker => "kill -9 of a worker that has tasks",
-        DrillCase::WorkerGraceful => "SIGTERM to a worker that has tasks",
-        DrillCase::WorkerSilent => "a worker that has tasks is paused (SIGSTOP); its connections stay open",
-        DrillCase::PartitionLeader => "the leader is cut off from all coordinators and workers for 3 s",
-        DrillCase::PauseLeader => "the leader is paused (SIGSTOP) for 3 s",
-        DrillCase::Machine => {
-            "the leader and a worker that has tasks are paused (SIGSTOP), as if their machine were lost"
-        }
-        DrillCase::All => "all cases",
-        DrillCase::Rescale => "the job is rescaled from 2 subtasks to 4 and back, in turn",
-        DrillCase::Update => "the job is updated with a filter that drops no row, and keeps all state",
-        DrillCase::StorageOutage => "snapshot storage fails for 5 s",
-        DrillCase::SlowDisk => "the leader's syncs take longer",
-        DrillCase::SlowNetwork => "for 8 s, all round trips take longer",
-        DrillCase::SlowWorker => "a worker that has tasks gets a tenth of its CPU",
-        DrillCase::Blip => "one link is cut for 1 s: from the leader to a follower or to a worker, in turn",
-    }
-}
-
-/// Whether links must be cut, which only relays can.
-#[must_use]
-pub fn needs_relays(case: DrillCase) -> bool {
-    matches!(case, DrillCase::PartitionLeader | DrillCase::Blip)
-}
-
-/// Whether something becomes slow. Each run of such a case gets a new cluster: one that has seen the fault keeps its longer
-/// timeouts, its blocklist and its backoff of moves.
-#[must_use]
-pub fn is_slowdown(case: DrillCase) -> bool {
-    matches!(
-        case,
-        DrillCase::SlowDisk | DrillCase::SlowNetwork | DrillCase::SlowWorker
-    )
-}
-
-/// Whether it is the leader that fails.
-#[must_use]
-pub fn hits_leader(case: DrillCase) -> bool {
-    matches!(
-        case,
-        DrillCase::Leader
-            | DrillCase::LeaderGraceful
-            | DrillCase::PartitionLeader
-            | DrillCase::PauseLeader
-            | DrillCase::Machine
-    )
-}
-
-/// How long the fault lasts; `None` for one that is over at once, and for a slowdown.
+/// How long the fault lasts beside the built-in job; `None` for one that is over at once, and for a slowdown.
 #[must_use]
 pub fn fault_duration(case: DrillCase, timing: &FailoverTiming) -> Option<Duration> {
     match case {
-        DrillCase::PartitionLeader | DrillCase::PauseLeader => Some(Duration::from_secs(3)),
+        DrillCase::PauseLeader => Some(Duration::from_secs(3)),
+        _ if is_partition(case) => Some(Duration::from_secs(3)),
         // Longer than its heartbeat timeout, so that it is replaced before it wakes.
         DrillCase::WorkerSilent => Some(Duration::from_secs_f64(timing.worker_timeout / 1e3 + 3.0)),
         // The same after an election.
@@ -306,7 +163,17 @@ pub fn lower_bounds(case: DrillCase, timing: FailoverTiming, write_ms: f64) -> L
                 ..LowerBounds::default()
             }
         }
-        DrillCase::SlowDisk | DrillCase::SlowNetwork | DrillCase::SlowWorker => LowerBounds::default(),
+        DrillCase::SlowDisk
+        | DrillCase::SlowNetwork
+        | DrillCase::SlowWorker
+        | DrillCase::PartitionMinority
+        | DrillCase::PartitionMajority
+        | DrillCase::PartitionBridge
+        | DrillCase::PartitionOneWay
+        | DrillCase::PartitionWorkers
+        | DrillCase::PartitionSources
+        | DrillCase::PartitionSinks
+        | DrillCase::Partition => LowerBounds::default(),
         DrillCase::Follower
         | DrillCase::WorkerGraceful
         | DrillCase::StorageOutage
@@ -373,14 +240,5 @@ mod tests {
         let fast = Configuration::from_pairs([("high-availability.raft.profile", "fast")]).unwrap();
         let fast = lower_bounds(DrillCase::Leader, FailoverTiming::of(&fast).unwrap(), 1.0);
         assert_eq!(fast.service.unwrap().p50, 44.5);
-    }
-
-    #[test]
-    fn cuttable_links_and_slowdowns_come_last_and_every_case_once() {
-        assert!(ALL.is_sorted_by_key(|c| (is_slowdown(*c), needs_relays(*c))));
-        let mut sorted = ALL.to_vec();
-        sorted.sort();
-        sorted.dedup();
-        assert_eq!(sorted.len(), 16);
     }
 }

@@ -1,0 +1,134 @@
+//! How much of the input is released when, and when the readers were behind it. Shares are from 0 to 1. Pure.
+
+/// The share that is released at most before the last fault has recovered, if the input is spread over the plan.
+const SPREAD_SHARE_MAX: f64 = 0.95;
+/// The same at a chosen rate. Sources end at 1.
+const RATED_SHARE_MAX: f64 = 0.999_999;
+/// A reader is behind if it has not read what was released this long ago. That allows for the intervals at which the drill
+/// releases rows and a reader looks for them.
+const READ_DELAY_MS: u64 = 300;
+
+/// How fast the input is released.
+#[derive(Debug, Clone, Copy, PartialEq)]
+pub enum InputPace {
+    /// The rest is spread over the expected rest of the plan. A slow recovery slows the input down, and never exhausts it.
+    Spread,
+    /// This share in each second.
+    Rate(f64),
+}
+
+/// The shares that have been released, each with its time.
+#[derive(Debug)]
+pub struct ReleasedInput {
+    pace: InputPace,
+    releases: Vec<(u64, f64)>,
+}
+
+impl ReleasedInput {
+    pub fn new(pace: InputPace) -> Self {
+        Self {
+            pace,
+            releases: Vec::new(),
+        }
+    }
+
+    /// Releases the share that is due, and returns it. The first call starts the clock. `remaining_ms` is how long the plan
+    /// is still expected to take.
+    pub fn advance(&mut self, now_ms: u64, remaining_ms: u64) -> f64 {
+        let (last_ms, last_share) = self.releases.last().copied().unwrap_or((now_ms, 0.0));
+        let elapsed_ms = now_ms.saturating_sub(last_ms) as f64;
+        let share = match self.pace {
+            InputPace::Spread => {
+                let part = elapsed_ms / (elapsed_ms + remaining_ms.max(1) as f64);
+                last_share + (SPREAD_SHARE_MAX - last_share) * part
+            }
+            InputPace::Rate(per_second) => (last_share + per_second * elapsed_ms / 1e3).min(RATED_SHARE_MAX),
+        };
+        self.releases.push((now_ms, share));
+        share
+    }
+
+    /// Whether no more rows come before the end.
+    pub fn is_exhausted(&self) -> bool {
+        self.releases
+            .last()
+            .is_some_and(|(_, share)| *share >= RATED_SHARE_MAX)
+    }
+
+    /// When the readers caught up for the last time in `from_ms..=now_ms`: `from_ms` if they were never behind, and `None` if
+    /// they still are. `progress` has the share that they had read, by ascending time.
+    pub fn caught_up_ms(&self, progress: &[(u64, f64)], from_ms: u64, now_ms: u64) -> Option<u64> {
+        let is_behind =
+            |at_ms: u64, read: f64| read < share_at(&self.releases, at_ms.saturating_sub(READ_DELAY_MS));
+        if is_behind(now_ms, share_at(progress, now_ms)) {
+            return None;
+        }
+        // A share holds until the next entry, so the readers are furthest behind just before that.
+        let mut steps = progress
+            .array_windows()
+            .rev()
+            .take_while(|[_, (next_ms, _)]| *next_ms > from_ms);
+        let last_behind = steps.find(|[(_, read), (next_ms, _)]| is_behind(*next_ms, *read));
+        Some(last_behind.map_or(from_ms, |[_, (next_ms, _)]| *next_ms))
+    }
+}
+
+fn share_at(shares: &[(u64, f64)], at_ms: u64) -> f64 {
+    let earlier = &shares[..shares.partition_point(|(time_ms, _)| *time_ms <= at_ms)];
+    earlier.last().map_or(0.0, |(_, share)| *share)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::seed::Stream;
+
+    #[test]
+    fn spread_input_flows_during_every_fault_however_long_it_takes() {
+        for seed in 0..100 {
+            let mut stream = Stream::new(seed, "input");
+            let mut input = ReleasedInput::new(InputPace::Spread);
+            let mut now_ms = 0;
+            let mut share = input.advance(now_ms, 0);
+            for faults_left in (1..=stream.between(1, 30)).rev() {
+                for _ in 0..stream.between(1, 150) {
+                    now_ms += stream.between(50, 200);
+                    let next = input.advance(now_ms, (faults_left + 1) * 3000);
+                    assert!(
+                        share < next && next < SPREAD_SHARE_MAX,
+                        "seed {seed}: {share}, {next}"
+                    );
+                    share = next;
+                }
+                assert!(!input.is_exhausted());
+            }
+        }
+    }
+
+    #[test]
+    fn a_chosen_rate_holds_back_only_the_end() {
+        let mut input = ReleasedInput::new(InputPace::Rate(0.25));
+        assert_eq!(
+            [5000, 6000, 8000].map(|now_ms| input.advance(now_ms, 1)),
+            [0.0, 0.25, 0.75]
+        );
+        assert!(!input.is_exhausted());
+        assert!(input.advance(60_000, 1) < 1.0);
+        assert!(input.is_exhausted());
+    }
+
+    #[test]
+    fn readers_catch_up_after_a_stall_and_after_a_restore() {
+        let mut input = ReleasedInput::new(InputPace::Rate(0.1));
+        let steady: Vec<(u64, f64)> = (0..=50)
+            .map(|tick| (tick * 100, input.advance(tick * 100, 1)))
+            .collect();
+        assert_eq!(input.caught_up_ms(&steady, 1000, 5000), Some(1000));
+        let stalled = [&steady[..=10], &steady[30..]].concat();
+        assert_eq!(input.caught_up_ms(&stalled[..=10], 1000, 2500), None);
+        assert_eq!(input.caught_up_ms(&stalled, 1000, 5000), Some(3000));
+        assert_eq!(input.caught_up_ms(&stalled, 3500, 5000), Some(3500));
+        let restored = [&steady[..=20], &[(2050, 0.1), (2150, 0.15)], &steady[22..]].concat();
+        assert_eq!(input.caught_up_ms(&restored, 2000, 5000), Some(2200));
+    }
+}
