@@ -27,15 +27,40 @@ pub fn max(samples: &[f64]) -> Option<f64> {
     quantile(samples, 1.0)
 }
 
+/// The label of the 99th percentile of so many samples; `None` if they are too few.
+#[must_use]
+pub fn p99_name(samples: usize) -> Option<String> {
+    match samples {
+        RUNS_FOR_P99.. => Some("p99".to_owned()),
+        RUNS_FOR_NAMED_P99.. => Some(format!("p99 of {samples}")),
+        _ => None,
+    }
+}
+
 /// The 99th percentile with its label, if there are enough samples.
 #[must_use]
 pub fn p99(samples: &[f64]) -> Option<(f64, String)> {
-    let name = match samples.len() {
-        RUNS_FOR_P99.. => "p99".to_owned(),
-        n @ RUNS_FOR_NAMED_P99.. => format!("p99 of {n}"),
-        _ => return None,
-    };
-    Some((quantile(samples, 0.99)?, name))
+    quantile(samples, 0.99).zip(p99_name(samples.len()))
+}
+
+/// The median of some samples, and their range.
+#[derive(Debug, Clone, Copy, PartialEq, serde::Serialize)]
+pub struct Spread {
+    pub min: f64,
+    pub median: f64,
+    pub max: f64,
+}
+
+impl Spread {
+    /// `None` without samples.
+    #[must_use]
+    pub fn of(samples: &[f64]) -> Option<Self> {
+        Some(Self {
+            min: quantile(samples, 0.0)?,
+            median: p50(samples)?,
+            max: max(samples)?,
+        })
+    }
 }
 
 /// Measured times, kept as they came.

@@ -1,27 +1,27 @@
-//! `drill`: runs [`holdfast_drill`] and writes its results to the terminal and to files.
+//! `drill`: checks the flags, runs the rounds of [`holdfast_drill`], and writes the report to the terminal and to files.
 
-mod table;
+mod command_line;
+mod flags;
+mod rounds;
+mod terminal;
 
 use crate::args::{DrillArgs, OutputFormat};
 use crate::error::CliError;
-use crate::output::colours;
-use crate::output::console::{CONSOLE, print, print_json};
-use crate::setup::config;
+use crate::output::console::{print, print_json};
+use crate::output::{colours, printable};
 use crate::setup::logging::init_quiet_log;
-use crate::setup::signals::stop_signal;
-use holdfast_common::config::Configuration;
-use holdfast_drill::cases::{self, DrillCase, FailoverTiming};
-use holdfast_drill::result::{self, CaseResult};
-use holdfast_drill::{DrillOptions, DrillTarget, html};
+use holdfast_drill::html;
+use holdfast_drill::plan::DrillPlan;
+use holdfast_drill::report::criteria::{self, DrillFailure};
+use holdfast_drill::report::{DrillReport, json};
 use holdfast_local::IoContext;
 use holdfast_local::exit::Exit;
-use std::path::Path;
-use tokio::sync::watch;
+use std::path::{Path, PathBuf};
 
 /// `drill`.
 ///
 /// # Errors
-/// If a cluster does not start, or does not recover from a fault. What was measured until then is still reported.
+/// If a flag is invalid, a cluster does not start, or the drill does not pass. What was measured is still reported.
 pub fn drill(args: &DrillArgs) -> Result<Exit, CliError> {
     init_quiet_log()?;
     // Several threads: probes must not wait while logs are read.
@@ -34,97 +34,86 @@ pub fn drill(args: &DrillArgs) -> Result<Exit, CliError> {
 }
 
 async fn run(args: &DrillArgs) -> Result<Exit, CliError> {
-    for (flag, value, case) in [
-        ("--sync-delay", args.sync_delay, DrillCase::SlowDisk),
-        ("--round-trip", args.round_trip, DrillCase::SlowNetwork),
-    ] {
-        if value.is_some() && ![case, DrillCase::All].contains(&args.case) {
-            return Err(CliError::usage(format!(
-                "{flag} applies only to the cases {} and all",
-                cases::name(case)
-            )));
+    flags::check(args)?;
+    let plan = flags::plan(args)?;
+    for path in args.report.iter().chain(&args.details) {
+        check_writable(path)?;
+    }
+    let (report, outcome) = rounds::run(args, plan).await?;
+    // Before the first fault, there is nothing to report or to replay.
+    if report.costs().is_empty() && !matches!(outcome, Ok(Exit::Ok)) {
+        return outcome;
+    }
+    // The terminal comes first, so that the results survive a file that cannot be written.
+    match args.output {
+        OutputFormat::Json => print_json(&json::summary(&report))?,
+        OutputFormat::Table => print(&terminal::report(&report, colours())),
+    }
+    let failures = criteria::failures(&report);
+    let has_failed = failures
+        .iter()
+        .any(|failure| *failure != DrillFailure::Interrupted);
+    if let Some(plan) = report.plan.as_ref().filter(|_| has_failed) {
+        match plan_file(args, plan) {
+            Ok(file) => notify!(
+                "replay the same faults with:\n  {}",
+                printable(&command_line::replay(args, &file))
+            ),
+            Err(error) => notify!("warning: {error}"),
         }
     }
-    // The files are written at the end, possibly hours from now.
-    for path in args.report.iter().chain(&args.details) {
-        let opened = std::fs::File::options().create(true).append(true).open(path);
-        opened.map_err(|e| CliError::invalid(e).context(format!("failed to write {}", path.display())))?;
-    }
-    let stop = stop_signal()?;
-    let (stopped, stopping) = watch::channel(false);
-    tokio::spawn(async move {
-        stop.await;
-        let _ = stopped.send(true);
-    });
-    let options = DrillOptions {
-        case: args.case,
-        runs: args.runs,
-        load: args.load,
-        state_bytes: args.state,
-        checkpoint_interval: args
-            .checkpoint_interval
-            .unwrap_or(cases::DEFAULT_CHECKPOINT_INTERVAL),
-        sync_delay: args.sync_delay.unwrap_or(cases::DEFAULT_SYNC_DELAY),
-        round_trip: args.round_trip.unwrap_or(cases::DEFAULT_ROUND_TRIP),
-        target: target(args)?,
-        console: CONSOLE,
-    };
-    let run = holdfast_drill::run(&options, stopping).await;
-    let timing = match run.timing {
-        Some(timing) => timing,
-        None => FailoverTiming::of(&Configuration::new())?,
-    };
-    report(args, &run.cases, timing)?;
-    match run.outcome? {
-        Exit::Ok if !run.cases.iter().all(CaseResult::is_exactly_once) => {
-            Err(CliError::error("rows were lost or duplicated: see above"))
+    write_files(args, &report)?;
+    match outcome? {
+        Exit::Ok if has_failed => {
+            let reasons: Vec<String> = failures.iter().map(ToString::to_string).collect();
+            Err(CliError::error(format!(
+                "the drill failed: {}",
+                reasons.join("; ")
+            )))
         }
         exit => Ok(exit),
     }
 }
 
-fn target(args: &DrillArgs) -> Result<DrillTarget, CliError> {
-    Ok(match &args.against {
-        Some(dir) => DrillTarget::Existing(
-            std::fs::canonicalize(dir)
-                .map_err(|e| CliError::invalid(e).context(format!("failed to access {}", dir.display())))?,
-        ),
-        None => DrillTarget::Temporary {
-            settings: config::load(args.config.as_deref(), &args.set)?.config,
-            scratch: args.scratch.clone().unwrap_or_else(std::env::temp_dir),
-            secure: args.secure,
-        },
-    })
+/// The files are written at the end, possibly hours from now. A drill that does not start leaves no empty file.
+fn check_writable(path: &Path) -> Result<(), CliError> {
+    let is_new = path.symlink_metadata().is_err();
+    let opened = std::fs::File::options().create(true).append(true).open(path);
+    opened
+        .and_then(|_| {
+            if is_new {
+                std::fs::remove_file(path)
+            } else {
+                Ok(())
+            }
+        })
+        .map_err(|e| CliError::invalid(e).context(format!("failed to write {}", path.display())))
 }
 
-fn report(args: &DrillArgs, results: &[CaseResult], timing: FailoverTiming) -> Result<(), CliError> {
-    let lower_bounds = |case: &CaseResult| {
-        let known = cases::ALL.into_iter().find(|c| cases::name(*c) == case.case);
-        known
-            .map(|c| cases::lower_bounds(c, timing, case.usual_write_ms()))
-            .unwrap_or_default()
-    };
-    let write = |path: &Path, content: String| {
-        std::fs::write(path, content).io_context(|| format!("failed to write {}", path.display()))
-    };
-    // The terminal comes first, so that the results survive a file that cannot be written.
-    match args.output {
-        _ if results.is_empty() => {}
-        OutputFormat::Json => print_json(&result::json_of(results))?,
-        OutputFormat::Table => {
-            for case in results {
-                print(&table::case(case, &lower_bounds(case), colours()));
-            }
-        }
-    }
+fn write(path: &Path, content: &str) -> Result<(), CliError> {
+    Ok(std::fs::write(path, content).io_context(|| format!("failed to write {}", path.display()))?)
+}
+
+fn write_files(args: &DrillArgs, report: &DrillReport) -> Result<(), CliError> {
     if let Some(path) = &args.details {
-        write(path, format!("{:#}\n", serde_json::json!({ "cases": results })))?;
+        write(path, &format!("{:#}\n", json::details(report)))?;
     }
     if let Some(path) = &args.report {
-        write(
-            path,
-            html::page(&results.iter().map(|c| (c, lower_bounds(c))).collect::<Vec<_>>()),
-        )?;
+        write(path, &html::page(report))?;
     }
     Ok(())
+}
+
+/// The file that has the plan: the replayed one, or a new one beside the report or in the working directory.
+fn plan_file(args: &DrillArgs, plan: &DrillPlan) -> Result<PathBuf, CliError> {
+    if let Some(replayed) = &args.replay {
+        return Ok(replayed.clone());
+    }
+    // A report may go to a device, such as /dev/stdout.
+    let path = match &args.report {
+        Some(report) if report.parent() != Some(Path::new("/dev")) => report.with_extension("plan.json"),
+        _ => PathBuf::from(format!("drill-{}.plan.json", plan.seed)),
+    };
+    write(&path, &plan.to_json())?;
+    Ok(path)
 }

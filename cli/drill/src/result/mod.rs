@@ -1,5 +1,9 @@
 //! What a drill measured, and its JSON. All times are milliseconds; moments count from the fault. Pure.
 
+mod metrics;
+
+pub use metrics::{DrillMetric, EXTRA_METRICS, METRICS, SLOWDOWN_METRICS};
+
 use crate::rows::EmittedRow;
 use crate::slowdown::SlowdownMeasurement;
 use crate::stats;
@@ -37,6 +41,15 @@ pub struct FailoverTimes {
     pub healed: Option<f64>,
 }
 
+impl FailoverTimes {
+    /// When the job had both caught up and committed again.
+    #[must_use]
+    pub fn recovered(&self) -> Option<f64> {
+        self.next_commit
+            .map(|commit| commit.max(self.caught_up.unwrap_or(commit)))
+    }
+}
+
 #[derive(Debug, Clone, Serialize)]
 pub struct FaultMeasurement {
     /// Its number within the case, from 1.
@@ -57,6 +70,8 @@ pub struct FaultMeasurement {
     pub commit_gap_ms: f64,
     /// Median latency of writes in the second before the fault.
     pub usual_write_ms: f64,
+    /// The attempts that the job began.
+    pub restarts: u32,
     pub tasks_restarted: u64,
     /// Rows that were emitted a second time.
     pub records_replayed: u64,
@@ -146,15 +161,6 @@ pub struct CaseResult {
     pub failures: Vec<FaultMeasurement>,
 }
 
-/// A measure of a failure.
-pub struct DrillMetric {
-    /// Its name in JSON, which ends in its unit.
-    pub key: &'static str,
-    pub label: &'static str,
-    /// Its value, if there is one.
-    pub of: fn(&FaultMeasurement) -> Option<f64>,
-}
-
 type CountOf = fn(&FaultMeasurement) -> u64;
 
 /// The counts of the JSON object: for one case, and over all of them.
@@ -165,143 +171,6 @@ const COUNTS: [(&str, CountOf); 4] = [
     ("rows_doubled", |f| f.rows_doubled),
 ];
 
-/// The measures of the JSON object, in its order.
-pub const METRICS: [DrillMetric; 10] = [
-    DrillMetric {
-        key: "write_gap_ms",
-        label: "write gap",
-        of: |f| Some(f.write_gap_ms),
-    },
-    DrillMetric {
-        key: "read_gap_ms",
-        label: "read gap",
-        of: |f| Some(f.read_gap_ms),
-    },
-    DrillMetric {
-        key: "output_gap_ms",
-        label: "output gap",
-        of: |f| Some(f.output_gap_ms),
-    },
-    DrillMetric {
-        key: "detect_ms",
-        label: "detected after",
-        of: |f| f.moments.detected,
-    },
-    DrillMetric {
-        key: "elect_ms",
-        label: "elected, from detection",
-        of: |f| Some(f.moments.elected? - f.moments.detected.unwrap_or(0.0)),
-    },
-    DrillMetric {
-        key: "reattach_ms",
-        label: "workers re-attached after",
-        of: |f| f.moments.reattached,
-    },
-    DrillMetric {
-        key: "caught_up_ms",
-        label: "caught up after",
-        of: |f| f.moments.caught_up,
-    },
-    DrillMetric {
-        key: "deploy_ms",
-        label: "deployed again after",
-        of: |f| f.moments.deployed,
-    },
-    DrillMetric {
-        key: "next_commit_ms",
-        label: "next committed row after",
-        of: |f| f.moments.next_commit,
-    },
-    DrillMetric {
-        key: "commit_gap_ms",
-        label: "commit gap",
-        of: |f| Some(f.commit_gap_ms),
-    },
-];
-
-/// Further measures, for the table and the page.
-pub const EXTRA_METRICS: [DrillMetric; 5] = [
-    DrillMetric {
-        key: "first_write_ms",
-        label: "first write served after",
-        of: |f| f.moments.first_write,
-    },
-    DrillMetric {
-        key: "first_read_ms",
-        label: "first read served after",
-        of: |f| f.moments.first_read,
-    },
-    DrillMetric {
-        key: "first_record_ms",
-        label: "first record out after",
-        of: |f| f.moments.first_record,
-    },
-    DrillMetric {
-        key: "next_checkpoint_ms",
-        label: "next checkpoint after",
-        of: |f| f.moments.next_checkpoint,
-    },
-    DrillMetric {
-        key: "usual_output_gap_ms",
-        label: "output gap, baseline",
-        of: |f| Some(f.usual_output_gap_ms),
-    },
-];
-
-/// The measures of the slow cases. The JSON object has those with samples.
-pub const SLOWDOWN_METRICS: [DrillMetric; 9] = [
-    DrillMetric {
-        key: "moved_ms",
-        label: "moved away after",
-        of: |f| f.slowdown.as_ref()?.moved,
-    },
-    DrillMetric {
-        key: "writes_fast_ms",
-        label: "writes fast again after",
-        of: |f| f.slowdown.as_ref()?.writes_fast,
-    },
-    DrillMetric {
-        key: "slow_sync_ms",
-        label: "sync time, while slow",
-        of: |f| f.slowdown.as_ref()?.sync_ms,
-    },
-    DrillMetric {
-        key: "slow_write_ms",
-        label: "write latency, while slow",
-        of: |f| f.slowdown.as_ref()?.write_ms,
-    },
-    DrillMetric {
-        key: "usual_write_ms",
-        label: "write latency, baseline",
-        of: |f| f.slowdown.as_ref().map(|_| f.usual_write_ms),
-    },
-    DrillMetric {
-        key: "throughput_before_rows_per_s",
-        label: "throughput before (rows/s)",
-        of: |f| Some(f.slowdown.as_ref()?.throughput?.before),
-    },
-    DrillMetric {
-        key: "throughput_during_rows_per_s",
-        label: "throughput while slow (rows/s)",
-        of: |f| Some(f.slowdown.as_ref()?.throughput?.during),
-    },
-    DrillMetric {
-        key: "throughput_after_rows_per_s",
-        label: "throughput after the move (rows/s)",
-        of: |f| Some(f.slowdown.as_ref()?.throughput?.after),
-    },
-    DrillMetric {
-        key: "throughput_after_percent",
-        label: "throughput after the move (%)",
-        of: |f| {
-            f.slowdown
-                .as_ref()?
-                .throughput
-                .map(|rows| 100.0 * rows.after / rows.before.max(1.0))
-        },
-    },
-];
-
 impl CaseResult {
     /// The measures that have samples, in the order of the table.
     pub fn metrics(&self) -> impl Iterator<Item = &'static DrillMetric> {
@@ -309,6 +178,12 @@ impl CaseResult {
         all.into_iter()
             .flatten()
             .filter(|measure| !self.samples(measure).is_empty())
+    }
+
+    /// The heading of the 99th percentile; `None` if there are too few failures for one.
+    #[must_use]
+    pub fn p99_name(&self) -> Option<String> {
+        stats::p99_name(self.failures.len())
     }
 
     /// The elections of a slow case.
@@ -450,6 +325,7 @@ pub mod fixture {
             usual_output_gap_ms: 16.0,
             commit_gap_ms: 1100.0,
             usual_write_ms: 1.5,
+            restarts: 0,
             tasks_restarted: 0,
             records_replayed: 0,
             rows_lost: 0,

@@ -1,45 +1,38 @@
-//! The report: one HTML page without anything from elsewhere. Distributions first, then a timeline of every failure.
-//! Pure.
+//! The cases of the built-in job in the report: distributions first, then a timeline of every failure. Pure.
 
-use crate::cases::{LowerBounds, bound_of};
+use crate::cases::{self, FailoverTiming, LowerBounds, bound_of};
 use crate::format::ms;
 use crate::result::{BUCKET_MS, CaseResult, FaultMeasurement, METRICS};
 use crate::stats;
 use crate::svg::{self, ChartAxis, ChartSeries, escape};
 use std::fmt::Write;
 
-const STYLE: &str = "body{font:14px/1.5 sans-serif;max-width:64em;margin:2em auto;padding:0 1em;color:#222}\
-table{border-collapse:collapse;margin:1em 0}td,th{padding:.15em .8em;text-align:right;border-bottom:1px solid #ddd}\
-td:first-child,th:first-child{text-align:left}figure{margin:1em 0;overflow-x:auto}details{margin:.5em 0}\
-summary{cursor:pointer}.bad{color:#b00020;font-weight:bold}";
 const WIDTH: f64 = 940.0;
 const LEFT: f64 = 84.0;
 const LANE: f64 = 46.0;
 /// Latencies above this are drawn at the lane's top: the probes' deadline.
 const LATENCY_MS_MAX: f64 = 250.0;
 
-#[must_use]
-pub fn page(cases: &[(&CaseResult, LowerBounds)]) -> String {
-    let mut html = format!(
-        "<!doctype html><html lang=\"en\"><head><meta charset=\"utf-8\"><title>Holdfast drill</title>\
-         <style>{STYLE}</style></head><body><h1>Holdfast drill</h1>"
-    );
+pub fn write_cases(html: &mut String, results: &[CaseResult], timing: FailoverTiming) {
     html.push_str(
         "<p>Writes and linearizable reads were sent every 10 ms, whether or not those before had been answered; a \
          gap is the longest time between two answers. An output gap lasts while one of the job's subtasks emits \
-         nothing. Every failure is shown. A bound is the shortest time that the configured timeouts allow.</p>",
+         nothing. Every failure is shown. A lower bound is the shortest time that the configured timeouts allow, so \
+         a measurement can be far above it.</p>",
     );
-    for (case, lower_bounds) in cases {
-        one_case(&mut html, case, lower_bounds);
+    for result in results {
+        let case = cases::ALL
+            .into_iter()
+            .find(|case| cases::name(*case) == result.case);
+        let lower_bounds = case.map(|case| cases::lower_bounds(case, timing, result.usual_write_ms()));
+        one_case(html, result, &lower_bounds.unwrap_or_default());
     }
-    html.push_str("</body></html>\n");
-    html
 }
 
 fn one_case(html: &mut String, case: &CaseResult, lower_bounds: &LowerBounds) {
     let _ = write!(
         html,
-        "<h2 id=\"{0}\">{0}</h2><p>{1}. {2} failures, {3} rows/s, election timing {4}.</p>",
+        "<h3>{0}</h3><p>{1}. {2} failures, {3} rows/s, election timing {4}.</p>",
         escape(&case.case),
         escape(&case.about),
         case.failures.len(),
@@ -72,7 +65,7 @@ fn one_case(html: &mut String, case: &CaseResult, lower_bounds: &LowerBounds) {
         .collect();
     let limits: Vec<(String, f64)> = lower_bounds
         .service
-        .map(|f| ("bound".to_owned(), f.max))
+        .map(|f| ("lower bound".to_owned(), f.max))
         .into_iter()
         .collect();
     let title = format!("{}: share of failures within a time (ms)", case.case);
@@ -99,31 +92,25 @@ fn one_case(html: &mut String, case: &CaseResult, lower_bounds: &LowerBounds) {
 }
 
 fn table(html: &mut String, case: &CaseResult, lower_bounds: &LowerBounds) {
-    html.push_str(
-        "<table><tr><th>ms</th><th>p50</th><th>max</th><th>p99</th><th>bound p50</th><th>bound max</th></tr>",
-    );
-    for measure in case.metrics() {
+    let p99_name = case.p99_name();
+    let mut headers = vec!["ms", "p50", "max"];
+    headers.extend(p99_name.as_deref());
+    headers.extend(["lower bound of p50", "lower bound of max"]);
+    let rows = case.metrics().map(|measure| {
         let samples = case.samples(measure);
         let bound = bound_of(lower_bounds, measure.key);
-        let p99 = stats::p99(&samples).map_or("-".to_owned(), |(value, name)| {
-            let value = ms(Some(value));
-            if name == "p99" {
-                value
-            } else {
-                format!("{value} ({name})")
-            }
-        });
-        let _ = write!(
-            html,
-            "<tr><td>{}</td><td>{}</td><td>{}</td><td>{p99}</td><td>{}</td><td>{}</td></tr>",
-            escape(measure.label),
+        let mut cells = vec![
+            measure.label.to_owned(),
             ms(stats::p50(&samples)),
             ms(stats::max(&samples)),
-            ms(bound.map(|f| f.p50)),
-            ms(bound.map(|f| f.max))
-        );
-    }
-    html.push_str("</table>");
+        ];
+        if p99_name.is_some() {
+            cells.push(ms(stats::p99(&samples).map(|(value, _)| value)));
+        }
+        cells.extend([ms(bound.map(|f| f.p50)), ms(bound.map(|f| f.max))]);
+        cells
+    });
+    super::table(html, "figures", &headers, rows);
 }
 
 /// The moments that get a line of their own, with their short names.
@@ -166,8 +153,7 @@ fn span(failure: &FaultMeasurement) -> (f64, f64) {
 }
 
 /// One failure: lanes for writes, reads, output, committed files, and the moments under them.
-#[must_use]
-pub fn timeline(failure: &FaultMeasurement) -> String {
+fn timeline(failure: &FaultMeasurement) -> String {
     let (low, high) = span(failure);
     let axis = ChartAxis::linear(low, high, LEFT, WIDTH - LEFT - 12.0);
     let marks: Vec<(&str, f64)> = marks(failure).into_iter().filter(|(_, at)| *at <= high).collect();
@@ -176,7 +162,13 @@ pub fn timeline(failure: &FaultMeasurement) -> String {
     let height = lanes + 20.0 + rows * 14.0;
     let mut svg = svg::open(WIDTH, height, &format!("failure {}", failure.number));
     if let Some(healed) = failure.moments.healed {
-        band(&mut svg, &axis, (0.0, healed), lanes, "#f6d5cf");
+        svg::bar(
+            &mut svg,
+            (axis.x(0.0), axis.x(healed)),
+            (8.0, lanes),
+            "fill='#f6d5cf'",
+            "",
+        );
     }
     svg::grid(&mut svg, &axis, 8.0, lanes);
     dots(
@@ -196,54 +188,44 @@ pub fn timeline(failure: &FaultMeasurement) -> String {
         .iter()
         .filter(|at| (low..=high).contains(*at))
     {
-        let _ = write!(
-            svg,
-            "<rect x=\"{:.1}\" y=\"{:.1}\" width=\"2\" height=\"{:.1}\" fill=\"{}\"/>",
+        let stroke = format!("stroke='{}' stroke-width='2'", svg::COLOURS[4]);
+        svg::vertical(
+            &mut svg,
             axis.x(*at),
-            8.0 + 3.0 * LANE + 8.0,
-            LANE - 16.0,
-            svg::COLOURS[4]
+            (3.0 * LANE + 16.0, 4.0 * LANE),
+            &stroke,
+            "",
         );
     }
-    let x = axis.x(0.0);
-    let _ = write!(
-        svg,
-        "<line x1=\"{x:.1}\" x2=\"{x:.1}\" y1=\"2\" y2=\"{lanes:.1}\" stroke=\"#b00020\" stroke-width=\"2\"/>"
+    svg::vertical(
+        &mut svg,
+        axis.x(0.0),
+        (2.0, lanes),
+        "stroke='#b00020' stroke-width='2'",
+        "",
     );
     for (index, (name, at)) in marks.iter().enumerate() {
         let x = axis.x(*at);
         let y = lanes + 26.0 + 14.0 * (index % 3) as f64;
-        let _ = write!(
-            svg,
-            "<line x1=\"{x:.1}\" x2=\"{x:.1}\" y1=\"8\" y2=\"{:.1}\" stroke=\"#555\" stroke-dasharray=\"2 3\"/>\
-             <text x=\"{:.1}\" y=\"{y:.1}\">{} {}</text>",
-            y - 9.0,
-            x.min(WIDTH - 90.0),
-            escape(name),
-            svg::number(*at)
+        svg::vertical(
+            &mut svg,
+            x,
+            (8.0, y - 9.0),
+            "stroke='#555' stroke-dasharray='2 3'",
+            "",
+        );
+        svg::text(
+            &mut svg,
+            (x.min(WIDTH - 90.0), y),
+            "",
+            &format!("{name} {}", svg::number(*at)),
         );
     }
-    svg.push_str("</svg>");
-    svg
-}
-
-fn band(svg: &mut String, axis: &ChartAxis, (from, to): (f64, f64), bottom: f64, colour: &str) {
-    let (left, right) = (axis.x(from), axis.x(to));
-    let _ = write!(
-        svg,
-        "<rect x=\"{left:.1}\" y=\"8\" width=\"{:.1}\" height=\"{:.1}\" fill=\"{colour}\"/>",
-        right - left,
-        bottom - 8.0
-    );
+    svg + "</svg>"
 }
 
 fn label(svg: &mut String, lane: usize, name: &str) {
-    let y = 8.0 + LANE * (lane as f64 + 0.5) + 4.0;
-    let _ = write!(
-        svg,
-        "<text x=\"{:.1}\" y=\"{y:.1}\" text-anchor=\"end\">{name}</text>",
-        LEFT - 8.0
-    );
+    svg::label(svg, (LEFT, 8.0 + LANE * (lane as f64 + 0.5)), name);
 }
 
 /// Probes: served ones as dots that rise with their latency, others as crosses at the top.
@@ -264,18 +246,9 @@ fn dots(
         let x = axis.x(*sent);
         if *ok {
             let y = bottom - (latency / LATENCY_MS_MAX).min(1.0) * (LANE - 10.0);
-            let _ = write!(
-                svg,
-                "<circle cx=\"{x:.1}\" cy=\"{y:.1}\" r=\"1.8\" fill=\"{colour}\"/>"
-            );
+            svg::dot(svg, (x, y), 1.8, &format!("fill='{colour}'"), "");
         } else {
-            let y = bottom - (LANE - 10.0);
-            let _ = write!(
-                svg,
-                "<path d=\"M{0:.1} {1:.1}l4 4m0 -4l-4 4\" stroke=\"#b00020\"/>",
-                x - 2.0,
-                y - 2.0
-            );
+            svg::cross(svg, (x, bottom - (LANE - 10.0)), 2.0, "stroke='#b00020'");
         }
     }
 }
@@ -292,7 +265,6 @@ fn bars(svg: &mut String, axis: &ChartAxis, failure: &FaultMeasurement) {
         .max()
         .unwrap_or(1)
         .max(1);
-    let width = (axis.x(BUCKET_MS) - axis.x(0.0)).max(0.6);
     for (at, new, again) in failure
         .strip
         .rows
@@ -304,11 +276,8 @@ fn bars(svg: &mut String, axis: &ChartAxis, failure: &FaultMeasurement) {
             let height = f64::from(*count) / f64::from(most) * (LANE - 10.0);
             y -= height;
             if *count > 0 {
-                let _ = write!(
-                    svg,
-                    "<rect x=\"{:.1}\" y=\"{y:.1}\" width=\"{width:.1}\" height=\"{height:.1}\" fill=\"{colour}\"/>",
-                    axis.x(*at)
-                );
+                let bucket = (axis.x(*at), axis.x(at + BUCKET_MS));
+                svg::bar(svg, bucket, (y, y + height), &format!("fill='{colour}'"), "");
             }
         }
     }
@@ -321,7 +290,7 @@ mod tests {
     use crate::result::fixture;
 
     #[test]
-    fn the_page_stands_alone_and_shows_every_failure() {
+    fn a_case_shows_every_failure() {
         let case = fixture::leader();
         let lower_bounds = LowerBounds {
             service: Some(LowerBound {
@@ -330,16 +299,11 @@ mod tests {
             }),
             ..LowerBounds::default()
         };
-        let html = page(&[(&case, lower_bounds)]);
+        let mut html = String::new();
+        one_case(&mut html, &case, &lower_bounds);
         assert_eq!(html.matches("<details").count(), 2);
         assert_eq!(html.matches("<svg").count(), 3);
-        let links = html.replace("http://www.w3.org/2000/svg", "");
-        for foreign in ["http:", "https:", "<script", "<link", "src="] {
-            assert!(!links.contains(foreign), "{foreign}");
-        }
-        assert!(
-            html.contains("<td>write gap</td><td>210</td><td>222</td><td>-</td><td>190</td><td>202</td>")
-        );
+        assert!(html.contains("<td>write gap</td><td>210</td><td>222</td><td>190</td><td>202</td>"));
     }
 
     #[test]
