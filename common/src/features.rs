@@ -50,6 +50,12 @@ pub const QUORUM_AGES: u32 = 6;
 /// From this level on coordinators send and store how far they have seen each other's logs, and replace one that has gone back.
 pub const LOG_SIGHTINGS: u32 = 6;
 
+/// From this level on a worker opens the tables of a job on request. Nothing is stored, so the worker's own level decides.
+pub const TABLE_CHECKS: u32 = 6;
+
+/// From this level on a worker injects a drill's fault into itself. Nothing is stored, so the worker's own level decides.
+pub const DRILL_FAULTS: u32 = 6;
+
 /// The version that a checkpoint's manifest names in a cluster at this level. A coordinator refuses the manifests of later
 /// versions, so during a rolling upgrade a newer leader names the version that the others still run.
 #[must_use]

@@ -4,7 +4,8 @@
 use holdfast_base::display::texts;
 use holdfast_common::CheckpointId;
 use holdfast_dataflow::connector::{
-    Changelog, Committable, ConnectorError, Sink, SinkContext, SinkPace, SinkProperties, SinkWriter,
+    Changelog, CheckResult, Committable, ConnectorError, Sink, SinkContext, SinkPace, SinkProperties,
+    SinkWriter,
 };
 use holdfast_dataflow::graph::TableSpec;
 
@@ -38,6 +39,10 @@ impl Sink for CollectSink {
             shared_directory: None,
             location: None,
         }
+    }
+
+    fn check(&self) -> CheckResult {
+        Ok(Vec::new())
     }
 
     fn writer(&self, _: SinkContext) -> Result<Box<dyn SinkWriter>, ConnectorError> {

@@ -16,16 +16,17 @@ use holdfast_dataflow::cascade::{CascadeTargets, SinkCascade};
 use holdfast_dataflow::catalog::{CatalogAction, CatalogRequest, CatalogResponse, is_in_hive_metastore};
 use holdfast_dataflow::compatibility::SourceEdits;
 use holdfast_dataflow::connector::{
-    Cells, CommitScope, Committable, ConnectorError, ConnectorRegistry, EarlyWrites, Lookup, LookupContext,
-    LookupResult, PrepareJob, Readiness, Rerun, RowKind, Sink, SinkContext, SinkProperties, SinkWriter,
-    SnapshotChanges, Source, SourceContext, SourceLag, SourcePoll, SourceProperties, SourceReader,
-    SplitDemand, SplitState,
+    Cells, CheckResult, CommitScope, Committable, ConnectorError, ConnectorRegistry, EarlyWrites, Lookup,
+    LookupContext, LookupResult, PrepareJob, Readiness, Rerun, RowKind, Sink, SinkContext, SinkProperties,
+    SinkWriter, SnapshotChanges, Source, SourceContext, SourceLag, SourcePoll, SourceProperties,
+    SourceReader, SplitDemand, SplitState,
 };
 use holdfast_dataflow::descriptor::ConnectorDescriptor;
 use holdfast_dataflow::graph::TableSpec;
 use holdfast_dataflow::ineffective_options::IneffectiveOption;
 use holdfast_dataflow::rejection::{Rejections, RowOrigins};
 use holdfast_dataflow::resnapshot::{TruncateContext, TruncateSinks, WrittenRows};
+use holdfast_dataflow::table_check::TableFinding;
 use holdfast_dataflow::table_reload::TableReload;
 use holdfast_dataflow::takeover::{LogExtent, MidInputStart};
 use holdfast_runtime::outages::{self, Redactor};
@@ -144,7 +145,7 @@ fn substitute(
         let reference = rest
             .find('}')
             .map(|end| &rest[..=end])
-            .filter(|text| Reference::of(text).is_some());
+            .filter(|text| OptionReference::of(text).is_some());
         let reference = reference.ok_or(ReferenceError::Malformed)?;
         done.push_str(&resolve(reference)?);
         copied = at + reference.len();
@@ -153,12 +154,12 @@ fn substitute(
 }
 
 /// Where a value is kept.
-enum Reference<'a> {
+enum OptionReference<'a> {
     Variable(&'a str),
     File(&'a str),
 }
 
-impl<'a> Reference<'a> {
+impl<'a> OptionReference<'a> {
     fn of(reference: &'a str) -> Option<Self> {
         let in_name = |c: char| c.is_ascii_alphanumeric() || "_.-".contains(c);
         match reference.strip_suffix('}')?.split_once(':')? {
@@ -291,7 +292,7 @@ impl ResolvedValues {
         let (mut real, mut values) = (table.clone(), Vec::new());
         for (key, value) in &mut real.options {
             let resolved = substitute(value, |reference| {
-                let text = Reference::of(reference)
+                let text = OptionReference::of(reference)
                     .ok_or(ReferenceError::Malformed)?
                     .read()?;
                 // Connectors quote a URL without its password, and single addresses of a list.
@@ -366,6 +367,28 @@ impl<T> Deferred<T> {
             watch: SecretWatch::default(),
         })
     }
+
+    /// Lists every reference that this process cannot resolve, or else runs the connector's `check` with the values.
+    fn check_with(&self, check: impl FnOnce(&TableSpec) -> CheckResult) -> CheckResult {
+        let mut unresolved = Vec::new();
+        for (key, value) in &self.table.options {
+            // Planning has refused a malformed reference.
+            let _ = substitute(value, |text| {
+                if let Some(Err(reason)) = OptionReference::of(text).map(|reference| reference.read()) {
+                    unresolved.push(TableFinding::error(option_error(&self.table, key, &reason)));
+                }
+                Ok(String::new())
+            });
+        }
+        if !unresolved.is_empty() {
+            return Ok(unresolved);
+        }
+        let mut checked = self.run(check)?;
+        for finding in &mut checked.inner {
+            checked.resolved.redact_in(&mut finding.message);
+        }
+        Ok(checked.inner)
+    }
 }
 
 impl<T> Redacting<T> {
@@ -381,6 +404,10 @@ impl<T> Redacting<T> {
 impl Source for Deferred<Arc<dyn Source>> {
     fn properties(&self) -> SourceProperties {
         self.planned.properties()
+    }
+
+    fn check(&self) -> CheckResult {
+        self.check_with(|table| self.connectors.source(table)?.check())
     }
 
     fn reader(
@@ -455,6 +482,10 @@ impl Sink for Deferred<Arc<dyn Sink>> {
             location: None,
             ..self.planned.properties()
         }
+    }
+
+    fn check(&self) -> CheckResult {
+        self.check_with(|table| self.connectors.sink(table)?.check())
     }
 
     fn writer(&self, context: SinkContext) -> ConnectorResult<Box<dyn SinkWriter>> {

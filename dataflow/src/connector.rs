@@ -15,6 +15,7 @@ pub use crate::replay::{Replay, Rerun, RerunNeed};
 use crate::resnapshot::{SnapshotMarker, SnapshotSupport, TruncateContext, TruncateSinks, WrittenRows};
 pub use crate::rows::{Changelog, RowKind};
 pub use crate::source_lag::SourceLag;
+pub use crate::table_check::{CheckResult, TableFinding};
 use crate::takeover::{LogExtent, MidInputStart};
 pub use crate::wake::Wake;
 use crate::warnings::Warnings;
@@ -137,6 +138,15 @@ pub trait Source: Send + Sync {
         context: SourceContext,
         restored: Vec<SplitState>,
     ) -> Result<Box<dyn SourceReader>, ConnectorError>;
+
+    /// Opens the input as a new reader would, and lists what is wrong. It changes nothing there: it creates no topic, slot or
+    /// publication, and disturbs no running reader. Runs on a worker, and may block.
+    ///
+    /// # Errors
+    /// If the input cannot be opened.
+    fn check(&self) -> CheckResult {
+        Ok(vec![TableFinding::unchecked("this connector has no check")])
+    }
 
     /// Fits the splits that another script or job has stored to this table and its server, before [`Self::reader`] gets them.
     /// The result may omit the splits of other subtasks, but is never empty. It may block.
@@ -543,6 +553,15 @@ pub trait Sink: Send + Sync {
     /// # Errors
     /// If the output cannot be opened.
     fn writer(&self, context: SinkContext) -> Result<Box<dyn SinkWriter>, ConnectorError>;
+
+    /// Opens the output as a writer would, and lists what is wrong. It changes nothing there: it creates no topic, table or
+    /// file, and fences no running writer. Runs on a worker, and may block.
+    ///
+    /// # Errors
+    /// If the output cannot be opened.
+    fn check(&self) -> CheckResult {
+        Ok(vec![TableFinding::unchecked("this connector has no check")])
+    }
 
     /// Makes committables visible. Idempotent; runs on any worker, from the committables alone, after the checkpoint's
     /// log entry. May block (it runs on a thread for blocking work).

@@ -30,6 +30,7 @@ pub mod resnapshot;
 pub mod retractions;
 pub mod rows;
 mod source_lag;
+pub mod table_check;
 pub mod table_reload;
 pub mod takeover;
 pub mod text;

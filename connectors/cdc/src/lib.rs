@@ -4,6 +4,7 @@
 //! share. The hub runs `core/`, which decides what is emitted. The folders `postgres/` and `mysql/` implement its database.
 
 mod bytes;
+mod check;
 mod core;
 mod declared;
 mod hub;

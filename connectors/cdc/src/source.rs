@@ -11,8 +11,8 @@ use holdfast_common::clock::SharedClock;
 use holdfast_dataflow::cascade::{CascadeTargets, RowCascade};
 use holdfast_dataflow::compatibility::SourceEdits;
 use holdfast_dataflow::connector::{
-    Changelog, ConnectorError, ServerLeftover, Source, SourceBatch, SourceContext, SourceLag, SourcePoll,
-    SourceProperties, SourceReader, SplitState,
+    Changelog, CheckResult, ConnectorError, ServerLeftover, Source, SourceBatch, SourceContext, SourceLag,
+    SourcePoll, SourceProperties, SourceReader, SplitState,
 };
 use holdfast_dataflow::graph::TableSpec;
 use holdfast_dataflow::resnapshot::{ResnapshotEffect, SnapshotMarker, SnapshotSupport, TruncateSinks};
@@ -76,6 +76,10 @@ impl Source for CdcSource {
             }),
             has_lookup: Ok(false),
         }
+    }
+
+    fn check(&self) -> CheckResult {
+        crate::check::check(&self.0, &self.1)
     }
 
     fn find_leftover(&self) -> Result<Option<ServerLeftover>, ConnectorError> {

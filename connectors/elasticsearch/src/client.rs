@@ -214,6 +214,8 @@ pub(super) struct BulkClient<'a> {
     /// A stalled server still accepts requests, and would later apply the copy that each retry had sent. So after a timeout, a
     /// host must answer before it gets another one.
     has_timed_out: bool,
+    /// Whether the last response had the status 403, which a known login gets for a missing privilege.
+    pub was_forbidden: bool,
     /// Whether the next request reads the TLS stores again, because a renewed certificate may mend the last failure.
     reloads_tls: bool,
     /// Replaces the endpoint's login after a rotation.
@@ -249,6 +251,7 @@ impl<'a> BulkClient<'a> {
             http: endpoint.http_client().await?,
             host: subtask as usize % endpoint.urls.len(),
             has_timed_out: false,
+            was_forbidden: false,
             reloads_tls: false,
             rotated_login: None,
         })
@@ -346,6 +349,7 @@ impl<'a> BulkClient<'a> {
             Ok((status, _)) => *status == StatusCode::GATEWAY_TIMEOUT,
             Err(error) => error.is_timeout(),
         };
+        self.was_forbidden = matches!(result, Ok((StatusCode::FORBIDDEN, _)));
         let (status, text) = result.map_err(transport_error)?;
         match status {
             StatusCode::PAYLOAD_TOO_LARGE => Err(BulkError::TooLarge),

@@ -72,6 +72,15 @@ impl IndexPattern {
         })
     }
 
+    /// The index of all rows, unless their values or the clock decide it.
+    pub(super) fn fixed_name(&self) -> Option<String> {
+        let text = |part: &IndexPart| match part {
+            IndexPart::Text(text) => Some(text.clone()),
+            _ => None,
+        };
+        self.parts.iter().map(text).collect()
+    }
+
     pub(super) fn reads_clock(&self) -> bool {
         self.parts.iter().any(|part| matches!(part, IndexPart::Now(_)))
     }

@@ -3,6 +3,7 @@
 //! `document` turns rows into actions, `sink` buffers them on the slot thread, and `flusher` sends them through `client`.
 //! `rollover` finds their documents behind an alias.
 
+mod check;
 mod client;
 mod document;
 mod flusher;

@@ -7,7 +7,7 @@ use super::options::ElasticsearchTable;
 use super::rollover::Rollovers;
 use arrow::record_batch::RecordBatch;
 use holdfast_base::async_sink::{AsyncTable, BufferFill, FlushPolicy, FlushQueue};
-use holdfast_dataflow::connector::{Changelog, ConnectorError, RowKind, SinkContext};
+use holdfast_dataflow::connector::{Changelog, CheckResult, ConnectorError, RowKind, SinkContext};
 use holdfast_dataflow::loss::Loss;
 use std::collections::{HashMap, VecDeque};
 use std::sync::Arc;
@@ -154,6 +154,10 @@ impl AsyncTable for ElasticsearchTable {
             self.release(buffer, false);
         }
         Ok(())
+    }
+
+    async fn check(&self) -> CheckResult {
+        super::check::check(self).await
     }
 
     async fn run(

@@ -8,8 +8,8 @@ use holdfast_common::CheckpointId;
 use holdfast_common::location::{Location, StoreKind};
 use holdfast_dataflow::catalog::{CatalogAction, CatalogResponse, is_in_hive_metastore};
 use holdfast_dataflow::connector::{
-    Changelog, CommitScope, Committable, ConnectorError, Sink, SinkContext, SinkPace, SinkProperties,
-    SinkWriter,
+    Changelog, CheckResult, CommitScope, Committable, ConnectorError, Sink, SinkContext, SinkPace,
+    SinkProperties, SinkWriter,
 };
 use holdfast_dataflow::descriptor::{ConnectorDescriptor, LocationOption, OptionRole, SinkKind};
 use holdfast_dataflow::graph::TableSpec;
@@ -188,6 +188,13 @@ impl Sink for IcebergSink {
             },
             location: Some(self.0.location()),
         }
+    }
+
+    fn check(&self) -> CheckResult {
+        #[cfg(feature = "iceberg")]
+        return super::write::check(&self.0).map_err(|error| error.about(&self.0));
+        #[cfg(not(feature = "iceberg"))]
+        Err(not_built(&self.0))
     }
 
     fn writer(&self, context: SinkContext) -> Result<Box<dyn SinkWriter>, ConnectorError> {

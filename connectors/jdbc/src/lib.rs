@@ -5,6 +5,7 @@ pub mod array;
 mod cache;
 mod cascade;
 mod catalog;
+mod check;
 mod context;
 pub mod decode;
 mod encode;

@@ -9,7 +9,7 @@ use holdfast_base::async_sink::{AsyncTable, BufferFill, FlushPolicy, FlushQueue}
 use holdfast_base::lease::{confirmation, until_suspended};
 use holdfast_common::limits::BATCH_ROWS;
 use holdfast_dataflow::cascade::SinkCascade;
-use holdfast_dataflow::connector::{Changelog, ConnectorError, RowKind, SinkContext};
+use holdfast_dataflow::connector::{Changelog, CheckResult, ConnectorError, RowKind, SinkContext};
 use holdfast_dataflow::graph::TableSpec;
 use holdfast_dataflow::resnapshot::{TruncateContext, WrittenRows};
 use holdfast_runtime::io_pool;
@@ -183,6 +183,11 @@ impl AsyncTable for JdbcSink {
 
     fn cascade(&self, request: &SinkCascade, context: &TruncateContext) -> Result<Vec<u64>, ConnectorError> {
         super::cascade::apply(&self.table, self.is_exclusive, request, context)
+    }
+
+    async fn check(&self) -> CheckResult {
+        let remote = &self.table.remote;
+        Ok(super::check::findings(remote, remote.check_writing().await))
     }
 
     async fn run(

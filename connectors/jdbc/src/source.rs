@@ -9,12 +9,13 @@ use arrow::array::new_null_array;
 use arrow::record_batch::{RecordBatch, RecordBatchOptions};
 use holdfast_common::limits::BATCH_ROWS;
 use holdfast_dataflow::connector::{
-    Changelog, ConnectorError, Lookup, LookupContext, Source, SourceBatch, SourceContext, SourcePoll,
-    SourceProperties, SourceReader, SplitState,
+    Changelog, CheckResult, ConnectorError, Lookup, LookupContext, Source, SourceBatch, SourceContext,
+    SourcePoll, SourceProperties, SourceReader, SplitState,
 };
 use holdfast_dataflow::graph::TableSpec;
 use holdfast_dataflow::options::Options;
 use holdfast_dataflow::resnapshot::SnapshotSupport;
+use holdfast_dataflow::table_check::CHECK_REQUEST_TIMEOUT;
 use holdfast_sql_client::{Range, TextRows};
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -139,6 +140,20 @@ impl Source for JdbcSource {
             leftover: None,
             has_lookup: self.lookup.clone().map(|_| true),
         }
+    }
+
+    fn check(&self) -> CheckResult {
+        let source = self.clone();
+        let outcome = holdfast_runtime::io_pool::block_on(2 * CHECK_REQUEST_TIMEOUT, move || async move {
+            let range = source.partitions.first().and_then(Option::as_ref);
+            let partition_column = range.map(|range| range.column.as_str());
+            let remote = &source.table.remote;
+            super::check::findings(
+                remote,
+                remote.check_reading(&source.columns, partition_column).await,
+            )
+        });
+        outcome.map_err(|error| ConnectorError::io(format!("{}: {error}", self.table)).caused_by(error))
     }
 
     fn lookup(&self, keys: &[usize], context: LookupContext) -> Result<Box<dyn Lookup>, ConnectorError> {

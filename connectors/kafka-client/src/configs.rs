@@ -25,6 +25,13 @@ pub struct TopicConfig {
     pub delete_retention_ms: Option<u64>,
 }
 
+fn resource(kind: i8, name: &str, keys: &[&str]) -> DescribeConfigsResource {
+    DescribeConfigsResource::default()
+        .with_resource_type(kind)
+        .with_resource_name(text(name))
+        .with_configuration_keys(Some(keys.iter().map(|key| text(key)).collect()))
+}
+
 impl KafkaCluster {
     /// Asks a leader of the topic.
     pub async fn topic_config(&self, topic: &TopicMetadata) -> TopicConfig {
@@ -41,28 +48,40 @@ impl KafkaCluster {
         }
     }
 
+    /// A broker's `auto.create.topics.enable`, if the client may read it.
+    pub async fn creates_topics(&self) -> Option<bool> {
+        let key = "auto.create.topics.enable";
+        let broker = *self.brokers().first()?;
+        let asked = self.ask_configs(broker, vec![resource(BROKER, &broker.to_string(), &[key])]);
+        let values = tokio::time::timeout(TIMEOUT, asked).await.ok()??;
+        values.get(key)?.parse().ok()
+    }
+
     async fn describe(&self, topic: &TopicMetadata) -> Option<BTreeMap<String, String>> {
         let leader = topic
             .partitions
             .iter()
             .map(|p| p.leader)
             .find(|leader| *leader >= 0)?;
-        let resource = |kind, name: &str, keys: &[&str]| {
-            DescribeConfigsResource::default()
-                .with_resource_type(kind)
-                .with_resource_name(text(name))
-                .with_configuration_keys(Some(keys.iter().map(|key| text(key)).collect()))
-        };
-        let request = DescribeConfigsRequest::default().with_resources(vec![
+        let resources = vec![
             resource(
                 TOPIC,
                 &topic.name,
                 &["max.message.bytes", "cleanup.policy", "delete.retention.ms"],
             ),
             resource(BROKER, &leader.to_string(), &["socket.request.max.bytes"]),
-        ]);
+        ];
+        self.ask_configs(leader, resources).await
+    }
+
+    async fn ask_configs(
+        &self,
+        broker: i32,
+        resources: Vec<DescribeConfigsResource>,
+    ) -> Option<BTreeMap<String, String>> {
+        let request = DescribeConfigsRequest::default().with_resources(resources);
         let response = self
-            .request_broker(leader, &request, 4, Duration::ZERO)
+            .request_broker(broker, &request, 4, Duration::ZERO)
             .await
             .ok()?;
         let configs = response.results.into_iter().flat_map(|result| result.configs);

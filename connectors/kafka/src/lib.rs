@@ -7,6 +7,7 @@
 //! `key_partitions` (state), and for transactions `transactional_ids` and `commit`.
 
 mod backlog;
+mod check;
 mod commit;
 mod edits;
 mod errors;

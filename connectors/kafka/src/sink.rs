@@ -8,8 +8,8 @@ use super::transactional_ids::JobPrefix;
 use super::writer::KafkaWriter;
 use holdfast_common::CheckpointId;
 use holdfast_dataflow::connector::{
-    Changelog, CommitScope, Committable, ConnectorError, Sink, SinkContext, SinkPace, SinkProperties,
-    SinkWriter,
+    Changelog, CheckResult, CommitScope, Committable, ConnectorError, Sink, SinkContext, SinkPace,
+    SinkProperties, SinkWriter, TableFinding,
 };
 use holdfast_dataflow::graph::TableSpec;
 use holdfast_dataflow::options::Options;
@@ -77,6 +77,8 @@ pub(super) struct SinkConfig {
 pub(crate) struct KafkaSink {
     target: Arc<SinkConfig>,
     layout: RecordLayout,
+    /// What a check leaves out.
+    unchecked: Option<TableFinding>,
 }
 
 impl KafkaSink {
@@ -147,6 +149,7 @@ impl KafkaSink {
         };
         Ok(Self {
             target: Arc::new(target),
+            unchecked: super::check::unchecked_registry(table),
             layout,
         })
     }
@@ -280,6 +283,12 @@ impl Sink for KafkaSink {
                 .single()
                 .map(|topic| format!("kafka://{topic}")),
         }
+    }
+
+    fn check(&self) -> CheckResult {
+        let mut findings = super::check::sink(&self.target.settings, &self.target.topics)?;
+        findings.extend(self.unchecked.clone());
+        Ok(findings)
     }
 
     fn writer(&self, context: SinkContext) -> Result<Box<dyn SinkWriter>, ConnectorError> {

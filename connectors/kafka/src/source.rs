@@ -11,7 +11,8 @@ use holdfast_base::snapshot_rows::SnapshotRisk;
 use holdfast_common::features::KAFKA_SWEEPS;
 use holdfast_dataflow::compatibility::SourceEdits;
 use holdfast_dataflow::connector::{
-    Changelog, ConnectorError, Rerun, Source, SourceContext, SourceProperties, SourceReader, SplitState,
+    Changelog, CheckResult, ConnectorError, Rerun, Source, SourceContext, SourceProperties, SourceReader,
+    SplitState, TableFinding,
 };
 use holdfast_dataflow::graph::TableSpec;
 use holdfast_dataflow::options::Options;
@@ -121,6 +122,8 @@ pub(crate) struct KafkaSource {
     snapshot_risk: SnapshotRisk,
     idle_timeout: Option<Duration>,
     on_event: bool,
+    /// What a check leaves out.
+    unchecked: Option<TableFinding>,
 }
 
 impl KafkaSource {
@@ -231,6 +234,7 @@ impl KafkaSource {
         Ok(Self {
             reading: Arc::new(reading),
             snapshot_risk: SnapshotRisk::of(table),
+            unchecked: super::check::unchecked_registry(table),
             layout,
             unread: table.unread.clone(),
             skips_bad_records: (table.options.iter()).any(|(key, value)| {
@@ -255,6 +259,12 @@ impl Source for KafkaSource {
             leftover: None,
             has_lookup: Ok(false),
         }
+    }
+
+    fn check(&self) -> CheckResult {
+        let mut findings = super::check::source(&self.reading)?;
+        findings.extend(self.unchecked.clone());
+        Ok(findings)
     }
 
     fn adapt_splits(

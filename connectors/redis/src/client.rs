@@ -7,11 +7,11 @@ use super::connection::{RedisConnection, RestartProbes, ServerRun};
 use super::fence::RedisFence;
 use super::layout::{CommandLayout, RedisWrite};
 use super::refusal::RedisRefusal;
+use super::routes::RedisRoutes;
 use super::transport::{RedisTls, connect};
 use super::witness::{RedisEntry, Witnesses};
 use holdfast_base::async_sink::pipeline::ItemOutcome;
 use holdfast_dataflow::connector::{Changelog, SinkContext};
-use redis::cluster_routing::Slot;
 use redis::{ErrorKind, RedisConnectionInfo, RedisError, RedisResult, ServerError, Value};
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::sync::Arc;
@@ -48,21 +48,6 @@ pub(super) struct RedisEndpoint {
     /// For the sentinels too.
     pub tls: Option<RedisTls>,
     pub timeout: Duration,
-}
-
-/// The server of each key.
-struct RedisRoutes {
-    /// Empty outside of a cluster.
-    slots: HashMap<Slot, Arc<RedisAddress>>,
-    other: RedisAddress,
-}
-
-impl RedisRoutes {
-    fn owner(&self, key: &[u8]) -> &RedisAddress {
-        self.slots
-            .get(&Slot::for_key(key))
-            .map_or(&self.other, Arc::as_ref)
-    }
 }
 
 pub(super) struct RedisClient<'a> {
@@ -395,6 +380,7 @@ impl<'a> RedisClient<'a> {
         for seed in &self.seeds {
             if routes.is_err() {
                 routes = self
+                    .endpoint
                     .discover(seed)
                     .await
                     .map_err(|error| self.endpoint.opening_failure(seed, &error));
@@ -402,42 +388,6 @@ impl<'a> RedisClient<'a> {
         }
         let routes: RedisRoutes = routes?;
         self.witnesses.follow(|key| routes.owner(key));
-        Ok(routes)
-    }
-
-    async fn discover(&self, seed: &RedisAddress) -> RedisResult<RedisRoutes> {
-        let mut routes = RedisRoutes {
-            slots: HashMap::new(),
-            other: seed.clone(),
-        };
-        match &self.endpoint.mode {
-            RedisMode::Single => {}
-            RedisMode::Sentinel { master, login } => {
-                let mut sentinel = connect(seed, login, self.endpoint).await?;
-                let found: Option<RedisAddress> = redis::cmd("SENTINEL")
-                    .arg("GET-MASTER-ADDR-BY-NAME")
-                    .arg(master)
-                    .query_async(&mut sentinel.commands)
-                    .await?;
-                routes.other = found.ok_or((
-                    ErrorKind::InvalidClientConfig,
-                    "the sentinel does not know 'master.name'",
-                ))?;
-            }
-            RedisMode::Cluster => {
-                let mut node = connect(seed, &self.endpoint.login, self.endpoint).await?;
-                let ranges: Vec<Value> = redis::cmd("CLUSTER")
-                    .arg("SLOTS")
-                    .query_async(&mut node.commands)
-                    .await?;
-                for (slots, owner) in ranges.iter().filter_map(|range| slot_range(range, seed)) {
-                    let owner = Arc::new(owner);
-                    routes
-                        .slots
-                        .extend(slots.filter_map(Slot::new).map(|slot| (slot, owner.clone())));
-                }
-            }
-        }
         Ok(routes)
     }
 
@@ -463,24 +413,6 @@ impl<'a> RedisClient<'a> {
     }
 }
 
-/// An entry of `CLUSTER SLOTS`: slots and their master. A master without a host is on that of the node that was asked.
-fn slot_range(entry: &Value, asked: &RedisAddress) -> Option<(std::ops::RangeInclusive<u16>, RedisAddress)> {
-    let number = |value: &Value| redis::from_redis_value_ref::<u16>(value).ok();
-    let [first, last, master, ..] = entry.as_sequence()? else {
-        return None;
-    };
-    let [host, port, ..] = master.as_sequence()? else {
-        return None;
-    };
-    let host = redis::from_redis_value_ref::<String>(host)
-        .ok()
-        .filter(|host| !host.is_empty());
-    Some((
-        number(first)?..=number(last)?,
-        (host.unwrap_or_else(|| asked.0.clone()), number(port)?),
-    ))
-}
-
 /// The server in `ASK 100 host:port`. One without a host is on that of the node that was asked.
 fn importing_server(error: &ServerError, asked: &RedisAddress) -> Option<RedisAddress> {
     let (_slot, address) = error
@@ -494,7 +426,7 @@ fn importing_server(error: &ServerError, asked: &RedisAddress) -> Option<RedisAd
 
 impl RedisEndpoint {
     /// As [`failure`], of a new connection. Redis gives no reason if only one side uses TLS.
-    fn opening_failure(&self, server: &RedisAddress, error: &RedisError) -> ItemOutcome {
+    pub(super) fn opening_failure(&self, server: &RedisAddress, error: &RedisError) -> ItemOutcome {
         match (failure(server, error), self.login.username()) {
             (ItemOutcome::Retriable(reason), _) if error.is_io_error() && !error.is_connection_refusal() => {
                 let cause = match self.tls {

@@ -12,6 +12,7 @@ mod layout;
 mod option_tables;
 mod options;
 mod refusal;
+mod routes;
 #[cfg(test)]
 mod server_tests;
 mod sink;

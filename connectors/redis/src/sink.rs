@@ -6,7 +6,7 @@ use super::layout::RedisWrite;
 use super::options::RedisTable;
 use arrow::record_batch::RecordBatch;
 use holdfast_base::async_sink::{AsyncTable, BufferFill, FlushPolicy, FlushQueue};
-use holdfast_dataflow::connector::{Changelog, ConnectorError, RowKind, SinkContext};
+use holdfast_dataflow::connector::{Changelog, CheckResult, ConnectorError, RowKind, SinkContext};
 use holdfast_dataflow::loss::Loss;
 use std::collections::VecDeque;
 
@@ -90,6 +90,10 @@ impl AsyncTable for RedisTable {
         buffer.bytes += writes.iter().map(RedisWrite::bytes).sum::<usize>();
         buffer.writes.extend(writes);
         Ok(())
+    }
+
+    async fn check(&self) -> CheckResult {
+        Ok(self.endpoint.check().await)
     }
 
     async fn run(

@@ -5,6 +5,7 @@
 
 mod cascade;
 mod catalog;
+mod check;
 mod connection;
 mod dialect;
 mod error;
@@ -26,6 +27,7 @@ mod write;
 
 pub use cascade::{CascadeStatement, TableCascade};
 pub use catalog::{CatalogClient, DescribedColumn};
+pub use check::TableDefects;
 pub use dialect::SqlDialect;
 pub use error::{Error, JdbcErrorKind, TableLoss};
 pub use fence::WriterFence;

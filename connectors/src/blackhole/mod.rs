@@ -4,8 +4,8 @@ use arrow::record_batch::RecordBatch;
 use holdfast_base::factory::{ConnectorFactory, FactoryContext};
 use holdfast_common::CheckpointId;
 use holdfast_dataflow::connector::{
-    Changelog, Committable, ConnectorError, PrepareJob, RowKind, Sink, SinkContext, SinkPace, SinkProperties,
-    SinkWriter,
+    Changelog, CheckResult, Committable, ConnectorError, PrepareJob, RowKind, Sink, SinkContext, SinkPace,
+    SinkProperties, SinkWriter,
 };
 use holdfast_dataflow::descriptor::{ConnectorDescriptor, SinkKind};
 use holdfast_dataflow::graph::TableSpec;
@@ -59,6 +59,10 @@ impl Sink for BlackholeSink {
             shared_directory: None,
             location: None,
         }
+    }
+
+    fn check(&self) -> CheckResult {
+        Ok(Vec::new())
     }
 
     fn writer(&self, _: SinkContext) -> Result<Box<dyn SinkWriter>, ConnectorError> {

@@ -18,8 +18,8 @@ use arrow::record_batch::{RecordBatch, RecordBatchOptions};
 use column::{FakeColumn, FakeColumnPlanner};
 use holdfast_base::factory::{ConnectorFactory, FactoryContext};
 use holdfast_dataflow::connector::{
-    Changelog, ConnectorError, Lookup, LookupContext, Replay, Source, SourceContext, SourceProperties,
-    SourceReader, SplitState,
+    Changelog, CheckResult, ConnectorError, Lookup, LookupContext, Replay, Source, SourceContext,
+    SourceProperties, SourceReader, SplitState,
 };
 use holdfast_dataflow::descriptor::{ConnectorDescriptor, OptionRole};
 use holdfast_dataflow::graph::TableSpec;
@@ -189,6 +189,10 @@ impl Source for FakerSource {
             leftover: None,
             has_lookup: Ok(true),
         }
+    }
+
+    fn check(&self) -> CheckResult {
+        Ok(Vec::new())
     }
 
     fn reader(

@@ -5,8 +5,8 @@ use arrow::record_batch::RecordBatch;
 use holdfast_base::monotonic_time::MonotonicTime;
 use holdfast_common::limits::SOURCE_POLL_BYTES_MAX;
 use holdfast_dataflow::connector::{
-    Changelog, ConnectorError, Source, SourceBatch, SourceContext, SourceLag, SourcePoll, SourceProperties,
-    SourceReader, SplitDemand, SplitState,
+    Changelog, CheckResult, ConnectorError, Source, SourceBatch, SourceContext, SourceLag, SourcePoll,
+    SourceProperties, SourceReader, SplitDemand, SplitState,
 };
 use holdfast_dataflow::resnapshot::SnapshotSupport;
 use std::collections::VecDeque;
@@ -67,6 +67,10 @@ impl Source for GeneratedSource {
             leftover: None,
             has_lookup: Ok(false),
         }
+    }
+
+    fn check(&self) -> CheckResult {
+        Ok(Vec::new())
     }
 
     fn check_replay(&self, _: &holdfast_dataflow::connector::Replay) -> Result<(), ConnectorError> {

@@ -13,8 +13,8 @@ mod tests;
 
 use holdfast_dataflow::compatibility::SourceEdits;
 use holdfast_dataflow::connector::{
-    Changelog, ConnectorError, Lookup, LookupContext, Replay, Rerun, ServerLeftover, Source, SourceContext,
-    SourceProperties, SourceReader, SplitState,
+    Changelog, CheckResult, ConnectorError, Lookup, LookupContext, Replay, Rerun, ServerLeftover, Source,
+    SourceContext, SourceProperties, SourceReader, SplitState,
 };
 use holdfast_dataflow::graph::TableSpec;
 use holdfast_dataflow::resnapshot::{ResnapshotEffect, SnapshotSupport};
@@ -54,6 +54,10 @@ fn without_tallies(splits: &[SplitState]) -> Vec<SplitState> {
 impl Source for TruncatingSource {
     fn properties(&self) -> SourceProperties {
         self.inner.properties()
+    }
+
+    fn check(&self) -> CheckResult {
+        self.inner.check()
     }
 
     fn reader(

@@ -119,6 +119,7 @@ impl BrowserPolicy {
             RequestOrigin::Known(_)
                 if (path == "/jobs"
                     || path == "/catalog"
+                    || path == super::table_checks::CHECK_PATH
                     || path.starts_with("/artifacts/")
                     || path.starts_with("/functions/")
                     || path.contains("/accepted-losses/")
@@ -129,7 +130,10 @@ impl BrowserPolicy {
                 "web pages may not run scripts here: 'web.submit.enable' is false"
             }
             RequestOrigin::Known(_)
-                if (method == Method::PATCH || path.ends_with("cancel") || path.ends_with("/stop"))
+                if (method == Method::PATCH
+                    || path.ends_with("cancel")
+                    || path.ends_with("/stop")
+                    || path.starts_with("/drill/"))
                     && !self.cancel =>
             {
                 NO_CANCEL
@@ -302,6 +306,9 @@ mod tests {
             ("POST", "/v1/jobs"),
             ("PUT", "/v1/artifacts/00"),
             ("POST", "/v1/functions/describe"),
+            ("POST", "/v1/sql/check"),
+            ("POST", "/v1/drill/faults"),
+            ("POST", "/v1/drill/orders"),
             ("PATCH", "/jobs/1"),
             ("POST", "/jobs/1/updates"),
             ("POST", "/jobs/1/stop"),

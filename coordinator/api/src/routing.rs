@@ -125,6 +125,8 @@ fn deadline_of(api: &Api, request: &Buffered) -> Duration {
     let members = request.path_and_query.contains("/members/") || request.path_and_query.contains("/leader/");
     let on_fast_machines = if members {
         limits::REST_MEMBERS_DEADLINE
+    } else if request.path_and_query.contains(super::table_checks::CHECK_PATH) {
+        user_code_deadline(api, request).unwrap_or(limits::REST_MEMBERS_DEADLINE)
     } else {
         user_code_deadline(api, request).unwrap_or(limits::REST_DEADLINE)
     };

@@ -132,6 +132,10 @@ impl Source for PausableSource {
         self.source.adapt_splits(context, restored, edits)
     }
 
+    fn check(&self) -> holdfast_dataflow::connector::CheckResult {
+        self.source.check()
+    }
+
     fn commit_offsets(&self, splits: &[SplitState]) -> Result<(), ConnectorError> {
         self.source.commit_offsets(splits)
     }

@@ -15,9 +15,12 @@ use arrow::record_batch::RecordBatch;
 use holdfast_common::CheckpointId;
 use holdfast_dataflow::cascade::SinkCascade;
 use holdfast_dataflow::connector::{
-    Changelog, Committable, ConnectorError, RowKind, Sink, SinkContext, SinkPace, SinkProperties, SinkWriter,
+    Changelog, CheckResult, Committable, ConnectorError, RowKind, Sink, SinkContext, SinkPace,
+    SinkProperties, SinkWriter,
 };
 use holdfast_dataflow::resnapshot::{TruncateContext, WrittenRows};
+use holdfast_dataflow::table_check::CHECK_REQUEST_TIMEOUT;
+use holdfast_runtime::io_pool;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -95,6 +98,9 @@ pub trait AsyncTable: std::fmt::Display + Send + Sync + 'static {
         context: &SinkContext,
     ) -> Result<(), ConnectorError>;
 
+    /// See [`Sink::check`]. It runs on the IO pool, with a timeout.
+    fn check(&self) -> impl Future<Output = CheckResult>;
+
     /// See [`Sink::is_known_empty`].
     fn is_known_empty(&self) -> bool {
         false
@@ -144,6 +150,15 @@ impl<T: AsyncTable> Sink for AsyncSink<T> {
             shared_directory: None,
             location: None,
         }
+    }
+
+    fn check(&self) -> CheckResult {
+        let table = Arc::clone(&self.0);
+        let outcome = io_pool::block_on(
+            2 * CHECK_REQUEST_TIMEOUT,
+            move || async move { table.check().await },
+        );
+        outcome.map_err(|error| ConnectorError::io(format!("{}: {error}", self.0)).caused_by(error))?
     }
 
     fn writer(&self, context: SinkContext) -> Result<Box<dyn SinkWriter>, ConnectorError> {

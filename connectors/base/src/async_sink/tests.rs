@@ -31,6 +31,10 @@ impl AsyncTable for TestTable {
     type Buffer = Vec<u64>;
     const TASK_ENDED: &str = "ended";
 
+    async fn check(&self) -> CheckResult {
+        Ok(Vec::new())
+    }
+
     fn changelog(&self) -> Changelog {
         Changelog::Upsert
     }

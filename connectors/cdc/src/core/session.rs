@@ -99,8 +99,8 @@ pub(crate) async fn capture<D: CdcDatabase>(
     }
 }
 
-/// The database's tables that a table of the script reads, each with the columns that it reads.
-async fn shapes(
+/// The database's tables that a table of the script reads.
+pub(crate) async fn matching_shapes(
     database: &mut impl CdcDatabase,
     table: &CdcTable,
     is_fresh: bool,
@@ -116,13 +116,31 @@ async fn shapes(
             table.pattern()
         )));
     }
-    for shape in &shapes {
-        let is_missing = |column: &&str| find_column(&shape.columns, column).is_none();
-        if let Some(column) = table.stored_columns().find(is_missing) {
-            return Err(missing_column(table, &shape.name, column));
-        }
-    }
     Ok(shapes)
+}
+
+/// An error for each column that a table of the script reads, and that one of the database's tables lacks.
+pub(crate) fn missing_columns(table: &CdcTable, shapes: &[TableShape]) -> Vec<CdcError> {
+    let mut errors = Vec::new();
+    for shape in shapes {
+        let is_missing = |column: &&str| find_column(&shape.columns, column).is_none();
+        let missing = table.stored_columns().filter(is_missing);
+        errors.extend(missing.map(|column| missing_column(table, &shape.name, column)));
+    }
+    errors
+}
+
+/// As [`matching_shapes`], each with the columns that the table reads.
+async fn shapes(
+    database: &mut impl CdcDatabase,
+    table: &CdcTable,
+    is_fresh: bool,
+) -> CdcResult<Vec<TableShape>> {
+    let shapes = matching_shapes(database, table, is_fresh).await?;
+    missing_columns(table, &shapes)
+        .into_iter()
+        .next()
+        .map_or(Ok(shapes), Err)
 }
 
 /// Where a table begins or continues.

@@ -2,6 +2,7 @@
 
 pub(super) mod captured;
 mod catalog;
+mod checks;
 mod count;
 mod history;
 pub(super) mod leftover;
@@ -27,7 +28,7 @@ use crate::position::{
 use holdfast_sql_client::{SqlDialect, WireConnection};
 use relation::DescribedRelation;
 use server::{XidSnapshot, identity_advice, parse_view};
-use stream::{ANY_STANDBY_COUNTS, WalStream};
+use stream::WalStream;
 
 /// Only flushed records are streamed, and a query can see an asynchronous commit before that. The commit of an empty message
 /// flushes the log without waiting for a standby.
@@ -71,30 +72,8 @@ impl CdcDatabase for PostgresSource {
     }
 
     async fn capture(&mut self, subscription: &ServerSubscription, tables: &[TableShape]) -> CdcResult<()> {
-        let sql = format!("SELECT current_setting('wal_level'), pg_is_in_recovery(), {ANY_STANDBY_COUNTS}");
-        let [level, is_standby, would_be_standby] = self.control.query_row(&sql).await?;
-        if is_standby == "t" {
-            return Err(CdcError::transient(
-                "the server is a standby; 'hostname' must name the primary".to_owned(),
-            ));
-        }
-        if level != "logical" {
-            return Err(CdcError::permanent(format!(
-                "the server has wal_level = {level}; run ALTER SYSTEM SET wal_level = logical, and restart it"
-            )));
-        }
-        self.warnings = subscription.warnings.clone();
-        if would_be_standby == "t" {
-            let text = "synchronous_standby_names has *, so the job reports no flush_lsn and reconnects once a minute to advance \
-                        its slot; list the standbys by name";
-            let what = "servers that would take the job for a synchronous standby";
-            self.warn_once(subscription, what, text.to_owned());
-        }
-        let table = &subscription.table;
+        self.check_server(subscription, tables).await?;
         let position = subscription.position.as_ref();
-        for shape in tables {
-            self.check_shape(subscription, shape, position.is_none()).await?;
-        }
         // A review publishes the tables that have come since the job's start.
         let mut unread: Vec<_> = tables.iter().map(|shape| shape.name.clone()).collect();
         if let Some(position) = position.filter(|_| !subscription.is_fresh()) {
@@ -102,9 +81,7 @@ impl CdcDatabase for PostgresSource {
         }
         self.publish(&unread).await?;
         // Before there is a slot, which a refused job would leave behind.
-        let published = self.published().await?;
-        let mut own = published.iter().filter(|listed| table.matches(&listed.name));
-        own.try_for_each(|listed| listed.check(table, &self.access.publication))
+        self.check_published(&subscription.table).await
     }
 
     async fn prepare_log(&mut self, has_position: bool) -> CdcResult<()> {

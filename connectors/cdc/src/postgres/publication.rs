@@ -173,7 +173,7 @@ impl PostgresSource {
     }
 
     /// The statement that publishes these tables, unless that would harm a writer.
-    async fn publishing_statement(&mut self, tables: &[SourceTableName]) -> CdcResult<String> {
+    pub(super) async fn publishing_statement(&mut self, tables: &[SourceTableName]) -> CdcResult<String> {
         let existing = self.publication_settings().await?;
         let is_for_all = existing.is_none() && self.access.publication_mode == PublicationMode::AllTables;
         let names: Vec<_> = tables
@@ -238,7 +238,10 @@ impl PostgresSource {
         })
     }
 
-    async fn unpublished(&mut self, tables: &[SourceTableName]) -> CdcResult<Vec<SourceTableName>> {
+    pub(super) async fn unpublished(
+        &mut self,
+        tables: &[SourceTableName],
+    ) -> CdcResult<Vec<SourceTableName>> {
         let published = self.published().await?;
         let is_missing = |name: &&SourceTableName| !published.iter().any(|known| known.name == **name);
         Ok(tables.iter().filter(is_missing).cloned().collect())
@@ -273,14 +276,17 @@ impl PostgresSource {
             }
             missing = self.unpublished(tables).await?;
         }
-        match missing.first() {
-            Some(name) => Err(CdcError::permanent(format!(
-                "the publication {} does not have {name}; add it with ALTER PUBLICATION; a partitioned table needs \
-                 publish_via_partition_root, and a partition needs a 'debezium.publication.name' without its root",
-                self.access.publication
-            ))),
-            None => Ok(()),
-        }
+        missing
+            .first()
+            .map_or(Ok(()), |name| Err(self.not_published(name)))
+    }
+
+    pub(super) fn not_published(&self, name: &SourceTableName) -> CdcError {
+        CdcError::permanent(format!(
+            "the publication {} does not have {name}; add it with ALTER PUBLICATION; a partitioned table needs \
+             publish_via_partition_root, and a partition needs a 'debezium.publication.name' without its root",
+            self.access.publication
+        ))
     }
 
     /// Notes that any transaction which writes a table now may have begun to before the table was published.

@@ -91,3 +91,28 @@ fn a_table_has_one_complete_login() {
         assert!(error.contains(expected) && !error.contains("sesame"), "{error}");
     }
 }
+
+#[test]
+fn a_check_tells_a_refused_login_from_one_that_may_only_write() {
+    use holdfast_dataflow::table_check::FindingKind;
+    for (status, expected) in [
+        (200, None),
+        (404, Some(FindingKind::Warning)),
+        (403, Some(FindingKind::Unchecked)),
+        (401, Some(FindingKind::Error)),
+    ] {
+        let server = MockSearchServer::start([MockReply::Whole(status, "{}")], None);
+        let spec = table(&[("hosts", server.url().as_str())], &[("k", DataType::Utf8)], 0);
+        let sink = crate::ELASTICSEARCH_7.sink(&spec, &Default::default()).unwrap();
+        assert_eq!(
+            sink.check().unwrap().first().map(|finding| finding.kind),
+            expected
+        );
+        assert!(
+            server
+                .requests()
+                .iter()
+                .all(|request| request.head.starts_with("GET "))
+        );
+    }
+}

@@ -14,8 +14,8 @@ use holdfast_common::inject::{self, bugs, points};
 use holdfast_common::markers::COMMITTED_ROWS_LOST;
 use holdfast_common::{CheckpointId, JobId};
 use holdfast_dataflow::connector::{
-    CommitScope, Committable, ConnectorError, ConnectorErrorKind, EarlyWrites, PrepareJob, Readiness,
-    RowKind, Sink, SinkContext, SinkPace, SinkProperties, SinkWriter,
+    CheckResult, CommitScope, Committable, ConnectorError, ConnectorErrorKind, EarlyWrites, PrepareJob,
+    Readiness, RowKind, Sink, SinkContext, SinkPace, SinkProperties, SinkWriter,
 };
 use holdfast_runtime::security::cluster_files;
 use holdfast_storage::mounts::mount_of;
@@ -228,6 +228,10 @@ impl Sink for LocalSink {
             shared_directory: Some(self.directory.clone()),
             location: Some(self.directory.display().to_string()),
         }
+    }
+
+    fn check(&self) -> CheckResult {
+        super::check::directory(&self.directory)
     }
 
     fn writer(&self, context: SinkContext) -> Result<Box<dyn SinkWriter>, ConnectorError> {

@@ -4,7 +4,8 @@
 //! `writeback` and `uploader` do most of the former between barriers.
 //! `rolling` wraps either one, and merges small files before they become visible. `partition_commit` writes success files.
 
-pub(crate) mod commit_trigger;
+pub(crate) mod check;
+mod commit_trigger;
 mod local;
 mod login;
 pub(crate) mod names;

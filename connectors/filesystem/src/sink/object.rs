@@ -21,8 +21,8 @@ use bytes::Bytes;
 use holdfast_common::CheckpointId;
 use holdfast_common::limits::{SINK_PART_BYTES, STORAGE_BYTES_PER_SECOND_MIN, STORAGE_DEADLINE};
 use holdfast_dataflow::connector::{
-    CommitScope, Committable, ConnectorError, ConnectorErrorKind, EarlyWrites, PrepareJob, Readiness,
-    RowKind, Sink, SinkContext, SinkPace, SinkProperties, SinkWriter,
+    CheckResult, CommitScope, Committable, ConnectorError, ConnectorErrorKind, EarlyWrites, PrepareJob,
+    Readiness, RowKind, Sink, SinkContext, SinkPace, SinkProperties, SinkWriter,
 };
 use holdfast_runtime::io_pool::{self, IoPoolError};
 use holdfast_storage::object_store::multipart::MultipartStore;
@@ -121,6 +121,10 @@ impl Sink for ObjectSink {
             shared_directory: None,
             location: Some(self.url.clone()),
         }
+    }
+
+    fn check(&self) -> CheckResult {
+        super::check::store(&*self.target.clone()?)
     }
 
     fn writer(&self, context: SinkContext) -> Result<Box<dyn SinkWriter>, ConnectorError> {

@@ -20,8 +20,8 @@ use futures::{FutureExt as _, TryStreamExt as _, future::BoxFuture, future::try_
 use holdfast_common::CheckpointId;
 use holdfast_common::limits::STORAGE_DEADLINE;
 use holdfast_dataflow::connector::{
-    CommitScope, Committable, ConnectorError, ConnectorErrorKind, EarlyWrites, PrepareJob, Readiness,
-    RowKind, Sink, SinkContext, SinkProperties, SinkState, SinkWriter,
+    CheckResult, CommitScope, Committable, ConnectorError, ConnectorErrorKind, EarlyWrites, PrepareJob,
+    Readiness, RowKind, Sink, SinkContext, SinkProperties, SinkState, SinkWriter,
 };
 use holdfast_storage::object_store::path::Path as ObjectPath;
 use holdfast_storage::object_store::{self, ObjectStore, ObjectStoreExt as _};
@@ -60,6 +60,10 @@ pub(super) struct PartitionCommitSink {
 impl Sink for PartitionCommitSink {
     fn properties(&self) -> SinkProperties {
         self.files.properties()
+    }
+
+    fn check(&self) -> CheckResult {
+        self.files.check()
     }
 
     fn writer(&self, context: SinkContext) -> Result<Box<dyn SinkWriter>, ConnectorError> {

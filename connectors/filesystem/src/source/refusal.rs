@@ -1,5 +1,6 @@
 //! Tables that cannot be read as they are defined, which shows only when their files are listed.
 
+use super::objects::ObjectFiles;
 use holdfast_common::limits::SOURCE_FILES_MAX;
 use holdfast_dataflow::connector::{ConnectorError, SourcePoll, SourceReader, SplitState};
 use std::path::Path;
@@ -19,6 +20,26 @@ pub(super) fn unexpanded_wildcard(path: &Path) -> ConnectorError {
         "cannot read '{}': there is no such file, and {NO_WILDCARDS}",
         path.display()
     ))
+}
+
+/// Refuses the first start of a bounded table in a store, whose `objects` are listed, if it would end without its rows.
+pub(super) fn require_objects(root: &Path, objects: &ObjectFiles) -> Result<(), ConnectorError> {
+    if let Some(path) = objects.empty_open_files()?.into_iter().min() {
+        return Err(ConnectorError::io(format!(
+            "cannot read '{}': a writer still has it open; close it, or set 'source.monitor-interval'",
+            path.display()
+        )));
+    }
+    if !objects.is_prefix_empty() {
+        return Ok(());
+    }
+    if has_wildcard(root) {
+        return Err(unexpanded_wildcard(root));
+    }
+    Err(ConnectorError::io(format!(
+        "cannot read '{}': there is no such file, and none below it",
+        root.display()
+    )))
 }
 
 pub(super) fn too_many_files(path: &Path) -> ConnectorError {

@@ -8,7 +8,9 @@ use super::file::{FileStat, SourcePath, stat_of};
 use super::objects::ObjectFiles;
 use super::position::{FilePosition, LISTED};
 use super::pruning::{FolderSelection, PartitionPruner, splits_of_new_partitions};
-use super::refusal::{NO_WILDCARDS, RefusedReader, has_wildcard, too_many_files, unexpanded_wildcard};
+use super::refusal::{
+    NO_WILDCARDS, RefusedReader, has_wildcard, require_objects, too_many_files, unexpanded_wildcard,
+};
 use super::repeated_snapshots::SeenSnapshots;
 use super::segments::{SEGMENT_BYTES, file_of, owner};
 use super::text_reader::TextFileReader;
@@ -20,8 +22,8 @@ use holdfast_base::snapshot_rows::SnapshotRisk;
 use holdfast_common::limits::SOURCE_FILES_MAX;
 use holdfast_dataflow::compatibility::SourceEdits;
 use holdfast_dataflow::connector::{
-    Changelog, ConnectorError, ConnectorErrorKind, Replay, Rerun, RerunNeed, SnapshotChanges, SnapshotEntry,
-    Source, SourceContext, SourceProperties, SourceReader, SplitState,
+    Changelog, CheckResult, ConnectorError, ConnectorErrorKind, Replay, Rerun, RerunNeed, SnapshotChanges,
+    SnapshotEntry, Source, SourceContext, SourceProperties, SourceReader, SplitState, TableFinding,
 };
 use holdfast_dataflow::graph::TableSpec;
 use holdfast_dataflow::resnapshot::SnapshotSupport;
@@ -178,20 +180,8 @@ impl FileSource {
             }
             return Ok(Box::new(reader));
         }
-        if is_first_start && let Some(path) = objects.empty_open_files()?.into_iter().min() {
-            return Err(ConnectorError::io(format!(
-                "cannot read '{}': a writer still has it open; close it, or set 'source.monitor-interval'",
-                path.display()
-            )));
-        }
-        if is_first_start && is_glob {
-            return Err(unexpanded_wildcard(&table.root));
-        }
-        if is_first_start && objects.is_prefix_empty() {
-            return Err(ConnectorError::io(format!(
-                "cannot read '{}': there is no such file, and none below it",
-                table.root.display()
-            )));
+        if is_first_start {
+            require_objects(&table.root, objects)?;
         }
         Ok(Box::new(reader))
     }
@@ -223,6 +213,23 @@ impl Source for FileSource {
             leftover: None,
             has_lookup: Ok(false),
         }
+    }
+
+    fn check(&self) -> CheckResult {
+        let table = self.table_for_reader()?;
+        let files = table.files()?;
+        if let Some(objects) = table.root.objects().filter(|_| table.monitor.is_none()) {
+            require_objects(&table.root, objects)?;
+        }
+        let empty = || {
+            TableFinding::warning(format!(
+                "'{}' has no file that the table reads",
+                table.root.display()
+            ))
+        };
+        Ok(Vec::from_iter(
+            (!files.values().any(|file| file.is_wanted)).then(empty),
+        ))
     }
 
     fn check_replay(&self, replay: &Replay) -> Result<(), ConnectorError> {

@@ -289,3 +289,15 @@ fn the_stored_form_of_a_committable_stays_readable() {
     assert_eq!(serde_json::to_string(&prepared).unwrap(), stored);
     assert!(PreparedIcebergFiles::read(stored.replace(r#""v":1"#, r#""v":4"#).as_bytes()).is_err());
 }
+
+#[test]
+fn a_check_creates_no_table_and_finds_an_unknown_column() {
+    let mut lake = TestLake::new();
+    assert!(lake.sink.check().unwrap()[0].message.contains("would create it"));
+    assert_eq!(std::fs::read_dir(lake.dir.path()).unwrap().count(), 0);
+    lake.commit(&[lake.prepared(JOB, 0, 1)]);
+    assert_eq!(lake.sink.check().unwrap(), []);
+    lake.spec.schema = Arc::new(Schema::new(vec![Field::new("misspelt", DataType::Int64, true)]));
+    lake.set_option("catalog-type", "hadoop");
+    assert!(lake.sink.check().unwrap_err().message.contains("misspelt"));
+}

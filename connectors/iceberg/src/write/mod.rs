@@ -1,6 +1,7 @@
 //! The writer of a sink subtask. The slot thread only queues rows; a task converts, encodes and uploads them in their order.
 
 mod backlog;
+mod check;
 mod delta;
 mod file;
 mod known_keys;
@@ -12,6 +13,7 @@ mod replay;
 mod row_log;
 mod settings;
 
+pub(super) use check::check;
 pub(super) use replay::recover_row_logs;
 
 use super::catalog;

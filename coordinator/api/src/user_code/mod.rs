@@ -134,6 +134,7 @@ mod tests {
             (Method::POST, "/jobs", true),
             (Method::POST, "/v1/jobs/1/updates/explain", true),
             (Method::POST, "/v1/sql/explain", true),
+            (Method::POST, "/v1/sql/check", true),
             (Method::GET, "/v1/jobs", false),
             (Method::POST, "/v1/jobs/1/stop", false),
         ] {

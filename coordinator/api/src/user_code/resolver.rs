@@ -82,7 +82,7 @@ async fn describe_here(api: &Api, mut request: DescribeRequest) -> Result<CallDe
         let key = PYTHON_EXECUTABLE.info.key.to_owned();
         request.settings.entry(key).or_insert(executable);
     }
-    api.deps.describer.describe(&request).await
+    holdfast_coordinator::describe_function(&api.deps.worker_requests, &request).await
 }
 
 fn leader_failed(reason: impl std::fmt::Display) -> UdfError {

@@ -247,7 +247,8 @@ fn a_repeated_commit_runs_again_only_after_the_first_has_ended() {
 #[test]
 fn a_description_goes_only_to_the_leader_that_has_asked() {
     let mut agent = Harness::running();
-    let answer = || AgentInput::Described(LeaderEpoch(EPOCH), FunctionDescribed::default());
+    let described = WorkerBody::FunctionDescribed(FunctionDescribed::default());
+    let answer = || AgentInput::Reply(LeaderEpoch(EPOCH), Box::new(described.clone()));
     assert_eq!(names(&agent.step(answer())), ["FunctionDescribed"]);
     agent.welcome(20);
     assert_eq!(agent.step(answer()), []);

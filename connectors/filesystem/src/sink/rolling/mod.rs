@@ -32,7 +32,7 @@ use super::object::ObjectSink;
 use super::output::SinkOptions;
 use holdfast_common::{CheckpointId, JobId};
 use holdfast_dataflow::connector::{
-    CommitScope, Committable, ConnectorError, Sink, SinkContext, SinkProperties, SinkWriter,
+    CheckResult, CommitScope, Committable, ConnectorError, Sink, SinkContext, SinkProperties, SinkWriter,
 };
 use staging::{Staging, TableFiles};
 use std::collections::BTreeSet;
@@ -98,6 +98,10 @@ impl RollingSink {
 impl Sink for RollingSink {
     fn properties(&self) -> SinkProperties {
         self.direct.properties()
+    }
+
+    fn check(&self) -> CheckResult {
+        self.direct.check()
     }
 
     fn writer(&self, context: SinkContext) -> Result<Box<dyn SinkWriter>, ConnectorError> {
