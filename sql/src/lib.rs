@@ -41,6 +41,7 @@ pub use parse::boundary::{Boundary, boundary};
 pub use parse::encoding::decode;
 pub use parse::outline::{StatementOutline, outline};
 pub use parse::statement::StopMode;
+pub use parse::variables::{ColumnShifts, SubstitutedScript, is_variable_name, substitute};
 pub use session::{
     AnalyzedScript, CatalogScript, JobKind, JobScript, ScriptStep, SqlSession, StopJob, ensure_catalog,
     export_catalogs, functions, with_function_pins, with_stored_secrets, without_stored_definitions,

@@ -1,6 +1,6 @@
 //! The arguments of the commands that submit and inspect jobs.
 
-use super::{ClusterTarget, OutputFormat, ProcessArgs, RestoreFlags, SettingFlags, StateFlags};
+use super::{ClusterTarget, OutputFormat, ProcessArgs, RestoreFlags, ScriptInputs, SettingFlags, StateFlags};
 use clap::{Args, Subcommand};
 use std::path::PathBuf;
 
@@ -13,6 +13,9 @@ pub struct RunArgs {
     /// Submit the jobs without following them
     #[arg(long, short = 'd', alias = "detached")]
     pub detach: bool,
+    /// Init files and variables
+    #[command(flatten)]
+    pub inputs: ScriptInputs,
     /// The jobs' settings
     #[command(flatten)]
     pub settings: SettingFlags,
@@ -36,9 +39,9 @@ pub struct SqlArgs {
     /// A script to run instead of the prompt; the jobs of its INSERTs keep running
     #[arg(long, short, value_name = "FILE.sql")]
     pub file: Option<PathBuf>,
-    /// An initialization script with DDL and SET statements
-    #[arg(long, short, value_name = "FILE.sql")]
-    pub init: Option<PathBuf>,
+    /// Init files and variables
+    #[command(flatten)]
+    pub inputs: ScriptInputs,
     /// A job setting; a SET overrides it; may be repeated
     #[arg(short = 'D', value_name = "KEY=VALUE")]
     pub define: Vec<String>,
@@ -125,9 +128,15 @@ pub enum CheckpointsCommand {
 /// The arguments of `explain`.
 #[derive(Debug, Args)]
 pub struct ExplainArgs {
-    /// The SQL script; - for standard input
-    #[arg(value_name = "FILE.sql")]
-    pub file: PathBuf,
+    /// The SQL scripts; - for standard input
+    #[arg(value_name = "FILE.sql", required = true)]
+    pub files: Vec<PathBuf>,
+    /// Init files and variables
+    #[command(flatten)]
+    pub inputs: ScriptInputs,
+    /// A job setting; a SET in the script overrides it; may be repeated
+    #[arg(short = 'D', value_name = "KEY=VALUE")]
+    pub define: Vec<String>,
     /// Also show which state of this savepoint or retained checkpoint is kept, starts empty or is dropped; needs a cluster
     #[arg(long, short = 's', aliases = ["from-savepoint", "fromSavepoint"], value_name = "PATH")]
     pub from: Option<String>,

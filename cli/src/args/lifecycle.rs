@@ -1,6 +1,6 @@
 //! The arguments of the commands for savepoints, updates and rescales. The aliases are the spellings of Flink's command line.
 
-use super::{ClusterTarget, JobArgs};
+use super::{ClusterTarget, JobArgs, ScriptInputs};
 use clap::{Args, ValueEnum};
 use holdfast_common::config::options;
 use std::path::PathBuf;
@@ -189,12 +189,18 @@ impl RestoreFlags {
 /// What `update` and `apply` share.
 #[derive(Debug, Args)]
 pub struct ChangeFlags {
-    /// Only print what would happen; the exit code is 2 if it would be refused
+    /// Only print what would happen, and have a worker open the tables without writing; exit code 2 if anything is wrong
     #[arg(long)]
     pub dry_run: bool,
     /// Do not wait for the outcome; `holdfast job` shows it
     #[arg(long, alias = "detached")]
     pub detach: bool,
+    /// How long a new job may take to complete its first checkpoint
+    #[arg(long, value_name = "SECONDS", default_value_t = 300, value_parser = clap::value_parser!(u32).range(1..))]
+    pub start_timeout: u32,
+    /// Init files and variables
+    #[command(flatten)]
+    pub inputs: ScriptInputs,
     /// The new settings
     #[command(flatten)]
     pub settings: SettingFlags,

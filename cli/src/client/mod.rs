@@ -4,12 +4,14 @@
 pub mod catalog;
 pub mod connect;
 pub mod functions;
+pub mod job_start;
 pub mod operation;
 pub mod plan;
 pub mod resolve;
 pub mod running;
 pub mod script;
 pub mod submit;
+mod variables;
 
 use std::time::Duration;
 

@@ -17,9 +17,9 @@ use std::time::{Duration, Instant};
 
 /// A new leader may have to be elected, and a directory opened.
 pub const REQUEST_DEADLINE: Duration = Duration::from_secs(60);
-const POLL_INTERVAL: Duration = Duration::from_millis(100);
+pub(super) const POLL_INTERVAL: Duration = Duration::from_millis(100);
 /// After this time the command reports what it is waiting for.
-const REPORT_WAIT_AFTER: Duration = Duration::from_secs(10);
+pub(super) const REPORT_WAIT_AFTER: Duration = Duration::from_secs(10);
 /// How long a command that has ended a job waits for the job's details.
 const LEFTOVERS_DEADLINE: Duration = Duration::from_secs(5);
 /// Operations that `holdfast job` shows.

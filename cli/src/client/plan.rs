@@ -49,13 +49,13 @@ pub async fn plan_on_cluster(
     client.read(&call).await
 }
 
-/// Plans without a cluster.
+/// Plans without a cluster, with the settings of the script's flags.
 ///
 /// # Errors
 /// With exit code 2, file, line and column if the script is wrong.
 pub fn plan_locally(script: &SqlScript, sql: &str) -> Result<JobExplanation, CliError> {
     let registry = crate::setup::connectors(&Configuration::new());
-    let mut graph = holdfast_sql::plan(sql, &Configuration::new(), registry.as_ref())
+    let mut graph = holdfast_sql::plan(sql, &script.flag_settings()?, registry.as_ref())
         .map_err(|error| script.locate(error.into()))?;
     graph.choose_key_groups();
     let text = holdfast_sql::explain(&graph);

@@ -2,14 +2,20 @@
 
 use super::catalog;
 use super::functions::FunctionSources;
-use crate::args::ClusterTarget;
+use super::variables::ScriptVariables;
+use crate::args::{ClusterTarget, ScriptInputs};
 use crate::error::CliError;
 use crate::output::printable;
+use holdfast_common::config::Configuration;
+use holdfast_common::config::load::from_flag;
 use holdfast_common::limits::SQL_TEXT_BYTES_MAX;
 use holdfast_common::secrets::hide_script;
-use holdfast_sql::{AnalyzedScript, SqlSession};
+use holdfast_dataflow::connector::ConnectorRegistry;
+use holdfast_runner::LocalResolver;
+use holdfast_sql::{AnalyzedScript, ColumnShifts, SqlSession};
 use std::io::Read;
-use std::path::Path;
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
 use unicode_width::UnicodeWidthStr;
 
 /// Characters that are quoted on either side of a mistake.
@@ -22,11 +28,34 @@ pub struct SqlScript {
     pub analyzed: AnalyzedScript,
     /// Its definitions, and those before it.
     pub session: SqlSession,
-    /// Each text that the session's lines come from, with the number of its first line.
-    origins: Vec<(u32, ScriptOrigin)>,
+    /// Each text that the session's lines come from.
+    parts: Vec<SessionPart>,
     /// The session has the cluster's persistent catalogs, with the changes of the files so far.
     has_catalog: bool,
     functions: FunctionSources,
+    variables: ScriptVariables,
+    /// The job settings of the command's flags, each as `KEY=VALUE`.
+    flags: Vec<String>,
+    offline_connectors: Option<OfflineConnectors>,
+}
+
+/// The connectors that replace the real ones in a test or a drill.
+#[derive(Clone)]
+struct OfflineConnectors(Arc<dyn ConnectorRegistry>);
+
+impl std::fmt::Debug for OfflineConnectors {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.write_str("OfflineConnectors")
+    }
+}
+
+/// A text of a session.
+#[derive(Debug, Clone)]
+struct SessionPart {
+    /// The number that its first line has in the session.
+    first_line: u32,
+    origin: ScriptOrigin,
+    columns: ColumnShifts,
 }
 
 /// A file that must hold a job, or use a persistent catalog.
@@ -68,12 +97,7 @@ impl ScriptFile {
                 scripts.push(script.clone());
                 continue;
             }
-            let script = start
-                .then_on(target, &file.text, ScriptOrigin::File(file.name.clone()))
-                .await?;
-            start.session.catalog = script.session.catalog.clone();
-            start.has_catalog = script.has_catalog;
-            scripts.push(script.with_purpose()?);
+            scripts.push(start.then_sibling(target, &file.text, &file.name).await?);
         }
         Ok(scripts)
     }
@@ -90,23 +114,115 @@ impl SqlScript {
     pub fn with_flags(flags: &[String]) -> Self {
         Self {
             functions: FunctionSources::of(flags),
+            flags: flags.to_vec(),
             ..Self::default()
         }
     }
 
-    /// Reads a file that must hold a job, or use a persistent catalog. `key` is the idempotency key of its submission.
+    /// As [`Self::with_flags`], for a script that asks no cluster, even if one runs. `connectors` answer for its external
+    /// catalogs.
+    pub fn offline(
+        flags: &[String],
+        connectors: Arc<dyn ConnectorRegistry>,
+        resolver: Arc<LocalResolver>,
+    ) -> Self {
+        Self {
+            offline_connectors: Some(OfflineConnectors(connectors)),
+            has_catalog: true,
+            functions: FunctionSources::of(flags).offline(resolver),
+            ..Self::with_flags(flags)
+        }
+    }
+
+    /// The job settings of its flags, for a plan without a cluster.
+    pub(super) fn flag_settings(&self) -> Result<Configuration, CliError> {
+        let mut settings = Configuration::new();
+        for flag in &self.flags {
+            let entry = from_flag(flag).map_err(CliError::invalid)?;
+            settings.set_for_job(&entry.key, &entry.value)?;
+        }
+        Ok(settings)
+    }
+
+    /// Takes the values of `--var`, and reads the files of `--init`. The result has the steps of all these files.
     ///
     /// # Errors
     /// With exit code 2, file, line and column.
-    pub async fn with_jobs(
-        file: &Path,
+    pub async fn with_inputs(
+        mut self,
+        inputs: &ScriptInputs,
         target: &ClusterTarget,
-        key: Option<&str>,
-        flags: &[String],
     ) -> Result<Self, CliError> {
-        let mut start = Self::with_flags(flags);
-        start.session.idempotency_key = key.map(str::to_owned);
-        start.then_file(file, target).await?.with_purpose()
+        self.variables = ScriptVariables::parse(&inputs.var)?;
+        let key = self.session.idempotency_key.clone();
+        let mut steps = Vec::new();
+        for file in &inputs.init {
+            self = self.then_file(file, target).await?;
+            if let Some(job) = self.analyzed.jobs().next() {
+                let text = format!(
+                    "line {}: an init file may only contain DDL and SET statements; move the job to a script",
+                    self.line_in_file(job.pos.line)
+                );
+                return Err(CliError::usage(text).context(script_name(file)));
+            }
+            steps.append(&mut self.analyzed.steps);
+            self.session.idempotency_key.clone_from(&key);
+        }
+        self.analyzed.steps = steps;
+        Ok(self)
+    }
+
+    /// Refuses a `--var` that none of the files has used, because its name is probably misspelt.
+    ///
+    /// # Errors
+    /// With exit code 2.
+    pub fn require_used_variables(&self) -> Result<(), CliError> {
+        self.variables.require_used()
+    }
+
+    /// Reads the last file of a command after this script. It must hold a job, or use a persistent catalog.
+    ///
+    /// # Errors
+    /// With exit code 2, file, line and column.
+    pub async fn then_job_file(&self, file: &Path, target: &ClusterTarget) -> Result<Self, CliError> {
+        let script = self.then_file(file, target).await?.with_purpose()?;
+        self.require_used_variables().map(|()| script)
+    }
+
+    /// As [`Self::then_job_file`] for each file. A file sees only what those before it change in persistent catalogs.
+    ///
+    /// # Errors
+    /// With exit code 2, file, line and column.
+    pub async fn then_job_files(
+        &self,
+        files: &[PathBuf],
+        target: &ClusterTarget,
+    ) -> Result<Vec<Self>, CliError> {
+        let mut start = self.clone();
+        let mut scripts = Vec::new();
+        for file in files {
+            scripts.push(
+                start
+                    .then_sibling(target, &read_script(file)?, &script_name(file))
+                    .await?,
+            );
+        }
+        self.require_used_variables().map(|()| scripts)
+    }
+
+    /// Reads a file's text after this script, and keeps only its changes of persistent catalogs for the next file.
+    async fn then_sibling(
+        &mut self,
+        target: &ClusterTarget,
+        text: &str,
+        name: &str,
+    ) -> Result<Self, CliError> {
+        let script = self
+            .then_on(target, text, ScriptOrigin::File(name.to_owned()))
+            .await?;
+        self.session.catalog = script.session.catalog.clone();
+        self.has_catalog = script.has_catalog;
+        script.with_purpose()
     }
 
     fn with_purpose(self) -> Result<Self, CliError> {
@@ -202,15 +318,36 @@ impl SqlScript {
         let mut next = SqlScript {
             analyzed: AnalyzedScript::default(),
             session: self.session.clone(),
-            origins: self.origins.clone(),
+            parts: self.parts.clone(),
             has_catalog: self.has_catalog,
             functions: self.functions.clone(),
+            variables: self.variables.clone(),
+            flags: self.flags.clone(),
+            offline_connectors: self.offline_connectors.clone(),
         };
-        next.origins.retain(|(line, _)| *line < first_line);
-        next.origins.push((first_line, origin));
-        let read = next
-            .session
-            .read(text, crate::setup::connectors(&Default::default()).as_ref());
+        let substituted = self.variables.substitute(text);
+        next.parts.retain(|part| part.first_line < first_line);
+        next.parts.push(SessionPart {
+            first_line,
+            origin,
+            columns: substituted
+                .as_ref()
+                .map(|script| script.columns.clone())
+                .unwrap_or_default(),
+        });
+        let read = match substituted {
+            Ok(script) => {
+                let registry = match &self.offline_connectors {
+                    Some(OfflineConnectors(registry)) => Arc::clone(registry),
+                    None => crate::setup::connectors(&Configuration::new()),
+                };
+                next.session.read(&script.text, registry.as_ref())
+            }
+            Err(mut error) => {
+                error.line += first_line - 1;
+                Err(error)
+            }
+        };
         let read = read.map_err(|error| next.locate(error.into()));
         let outcome = read.map(|analyzed| next.analyzed = analyzed);
         (next, outcome)
@@ -241,10 +378,19 @@ impl SqlScript {
 
     /// The file's name; none of a typed statement.
     pub fn file(&self) -> Option<&str> {
-        match self.origins.last()? {
-            (_, ScriptOrigin::File(name)) => Some(name),
-            (_, ScriptOrigin::Typed(_)) => None,
+        match &self.parts.last()?.origin {
+            ScriptOrigin::File(name) => Some(name),
+            ScriptOrigin::Typed(_) => None,
         }
+    }
+
+    fn part_of(&self, line: u32) -> Option<&SessionPart> {
+        self.parts.iter().rfind(|part| part.first_line <= line)
+    }
+
+    /// The number that a line of the session has in its own file.
+    pub fn line_in_file(&self, line: u32) -> u32 {
+        self.part_of(line).map_or(line, |part| line - part.first_line + 1)
     }
 
     fn named(&self, message: &str) -> String {
@@ -266,12 +412,14 @@ impl SqlScript {
         let (position, reason) = message.strip_prefix("line ")?.split_once(": ")?;
         let (line, column) = position.split_once(", column ")?;
         let (line, column): (u32, usize) = (line.parse().ok()?, column.parse().ok()?);
-        let (first, origin) = self.origins.iter().rfind(|(first, _)| *first <= line)?;
-        let message = format!("line {}, column {column}: {reason}", line - first + 1);
-        Some(match origin {
+        let part = self.part_of(line)?;
+        let line = self.line_in_file(line);
+        let column = part.columns.written_column(line, column);
+        let message = format!("line {line}, column {column}: {reason}");
+        Some(match &part.origin {
             ScriptOrigin::File(name) => format!("{name}: {message}"),
             ScriptOrigin::Typed(text) => {
-                message + &quote(text, (line - first) as usize, column.saturating_sub(1)).unwrap_or_default()
+                message + &quote(text, (line - 1) as usize, column.saturating_sub(1)).unwrap_or_default()
             }
         })
     }
@@ -330,27 +478,4 @@ pub fn script_name(path: &Path) -> String {
 }
 
 #[cfg(test)]
-mod tests {
-    #![allow(clippy::unwrap_used)]
-    use super::*;
-
-    #[test]
-    fn an_error_points_into_the_script_that_caused_it() {
-        let tables = "\nCREATE TABLE t (a INT) WITH ('connector' = 'datagen');\nCREATE TABLE u (a INT);";
-        let init = SqlScript::default()
-            .then(tables, ScriptOrigin::File("init.sql".into()))
-            .unwrap();
-        let later = init.then_statement("SHOW\nTABLES;").unwrap();
-        let error = |text: &str| later.then_statement(text).unwrap_err().message;
-        let here = error("SELECT\n  a, b FROM t;");
-        assert!(here.starts_with("line 2, column 6: unknown column 'b'"), "{here}");
-        assert!(here.ends_with("\n    a, b FROM t;\n       ^"), "{here}");
-        let there = error("SELECT a FROM u;");
-        assert!(there.starts_with("init.sql: line 3, column 23: "), "{there}");
-        let secret = error("CREATE TABLE v (a IN) WITH ('password' = 'sesame');");
-        assert!(
-            secret.contains("'password'") && !secret.contains("sesame"),
-            "{secret}"
-        );
-    }
-}
+mod tests;

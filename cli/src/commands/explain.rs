@@ -1,4 +1,4 @@
-//! `explain`: the plan of a script, from the cluster if one runs (its settings count), else made here.
+//! `explain`: the plans of scripts, from the cluster if one runs (its settings count), else made here.
 
 use crate::args::{ExplainArgs, OutputFormat, StateFlags};
 use crate::client::connect;
@@ -11,6 +11,7 @@ use crate::output::state_report;
 use holdfast_common::config::options;
 use holdfast_local::exit::Exit;
 use holdfast_rest::model::{ExplainResponse, JobExplanation};
+use std::collections::BTreeSet;
 use std::fmt::Write;
 
 pub async fn explain(args: &ExplainArgs) -> Result<Exit, CliError> {
@@ -19,20 +20,30 @@ pub async fn explain(args: &ExplainArgs) -> Result<Exit, CliError> {
             "--resnapshot, --reset-source, --reset-state, --reset-watermarks and --keep-plan-level apply to stored state; name it with --from",
         ));
     }
-    let flags = Vec::from_iter(args.from.as_deref().map(recovery_flag));
-    let script = SqlScript::with_jobs(&args.file, &args.target, None, &flags).await?;
+    if args.from.is_some() && args.files.len() > 1 {
+        return Err(CliError::usage(
+            "a savepoint belongs to one job; pass one script with --from",
+        ));
+    }
+    let mut flags = args.define.clone();
+    flags.extend(args.from.as_deref().map(recovery_flag));
+    let query = with_state_flags(settings_query(&flags)?, &args.state);
+    let init = SqlScript::with_flags(&flags)
+        .with_inputs(&args.inputs, &args.target)
+        .await?;
     let mut jobs = Vec::new();
-    for sql in script.analyzed.scripts() {
-        jobs.push(match &args.from {
-            Some(path) => plan_from_savepoint(args, &script, sql, path).await?,
-            None => planned(&args.target, &script, sql, "").await?,
-        });
+    let mut warnings = BTreeSet::new();
+    for script in init.then_job_files(&args.files, &args.target).await? {
+        for sql in script.analyzed.scripts() {
+            jobs.push(match &args.from {
+                Some(path) => plan_from_savepoint(args, &script, sql, path, &query).await?,
+                None => planned(&args.target, &script, sql, &query).await?,
+            });
+        }
+        warnings.extend(script.analyzed.warnings);
     }
     match args.target.output {
-        OutputFormat::Json => print_json(&serde_json::json!(ExplainResponse::of(
-            jobs,
-            &script.analyzed.warnings
-        )))?,
+        OutputFormat::Json => print_json(&serde_json::json!(ExplainResponse::of(jobs, &warnings)))?,
         OutputFormat::Table if jobs.is_empty() => print("the script is valid, and has no job\n"),
         OutputFormat::Table => print(&jobs.iter().map(text).collect::<Vec<_>>().join("\n")),
     }
@@ -49,11 +60,10 @@ async fn plan_from_savepoint(
     script: &SqlScript,
     sql: &str,
     path: &str,
+    query: &str,
 ) -> Result<JobExplanation, CliError> {
     check_restore(script, path)?;
-    let query = settings_query(&[recovery_flag(path)])?;
-    let query = with_state_flags(query, &args.state);
-    let planned = plan_on_cluster(&connect::connect(&args.target)?, sql, &query).await;
+    let planned = plan_on_cluster(&connect::connect(&args.target)?, sql, query).await;
     planned.map_err(|error| script.locate(error.into()))
 }
 

@@ -9,13 +9,10 @@ use holdfast_local::exit::Exit;
 
 pub async fn run(args: &RunArgs) -> Result<Exit, CliError> {
     let settings = [args.settings.settings(), args.restore.settings()].concat();
-    let script = SqlScript::with_jobs(
-        &args.file,
-        &args.target,
-        args.idempotency_key.as_deref(),
-        &settings,
-    )
-    .await?;
+    let mut start = SqlScript::with_flags(&settings);
+    start.session.idempotency_key.clone_from(&args.idempotency_key);
+    let init = start.with_inputs(&args.inputs, &args.target).await?;
+    let script = init.then_job_file(&args.file, &args.target).await?;
     if let Some(path) = &args.restore.from_savepoint {
         check_restore(&script, path)?;
     }
@@ -29,5 +26,5 @@ pub async fn run(args: &RunArgs) -> Result<Exit, CliError> {
         .with_settings(&settings)?
         .with_state_flags(&args.state);
     runner.key.clone_from(&args.idempotency_key);
-    runner.run_until_interrupted(&script).await
+    runner.run_until_interrupted(&[init, script]).await
 }

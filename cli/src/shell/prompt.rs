@@ -78,7 +78,7 @@ async fn execute(
     statement: &str,
 ) -> Result<Exit, CliError> {
     let next = script.then_typed(statement, &runner.target).await?;
-    let exit = runner.run_until_interrupted(&next).await?;
+    let exit = runner.run_until_interrupted(std::slice::from_ref(&next)).await?;
     if next.analyzed.steps.len() == next.analyzed.catalog_scripts().count()
         && next.analyzed.without_effect.is_empty()
     {

@@ -132,11 +132,11 @@ impl ScriptRunner {
         connect::connect(&self.target)
     }
 
-    /// Runs a script until it ends, Ctrl-C is pressed, or the output is closed. No query outlives the call.
-    pub async fn run_until_interrupted(&mut self, script: &SqlScript) -> Result<Exit, CliError> {
+    /// Runs scripts until they end, Ctrl-C is pressed, or the output is closed. No query outlives the call.
+    pub async fn run_until_interrupted(&mut self, scripts: &[SqlScript]) -> Result<Exit, CliError> {
         let outcome = tokio::select! {
             // `… | head` is not kept waiting, and keeps no job from being submitted.
-            outcome = self.run(std::slice::from_ref(script), reader_gone()) => outcome,
+            outcome = self.run(scripts, reader_gone()) => outcome,
             _ = tokio::signal::ctrl_c() => {
                 notify!("\r");
                 Ok(Exit::Interrupted)
@@ -373,7 +373,10 @@ impl ScriptRunner {
 
     async fn open_query(&mut self, script: &SqlScript, job: &JobScript) -> Result<(), CliError> {
         if self.after_submit == AfterSubmit::Detach {
-            let (file, line) = (script.file().unwrap_or_default(), job.pos.line);
+            let (file, line) = (
+                script.file().unwrap_or_default(),
+                script.line_in_file(job.pos.line),
+            );
             notify!("{file}: the SELECT in line {line} is skipped: with --detach no client fetches its rows");
         } else if let JobKind::Query {
             limit,
@@ -434,14 +437,7 @@ impl ScriptRunner {
                     .await?
                     .text,
             ),
-            ScriptStep::ChangeCatalogs(changes) => {
-                let registry = crate::setup::connectors(&Default::default());
-                for change in changes {
-                    registry
-                        .catalog(change)
-                        .map_err(|error| script.locate(CliError::error(error.to_string())))?;
-                }
-            }
+            ScriptStep::ChangeCatalogs(changes) => catalog::change_external(script, changes)?,
             ScriptStep::ChangePersistentCatalog(change) => {
                 catalog::change(&self.client()?, script, change).await?
             }

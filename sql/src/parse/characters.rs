@@ -36,7 +36,7 @@ const QUOTES: &str = "strings are written 'text' and quoted names `name`";
 const DASHES: &str = "write - for a minus and -- for a comment";
 
 /// Ends a line for Unicode, and so for the author of a comment before it. The tokenizer knows `\n` alone.
-fn ends_line(c: char) -> bool {
+pub(super) fn ends_line(c: char) -> bool {
     matches!(
         c,
         '\n' | '\r' | '\u{b}' | '\u{c}' | '\u{85}' | '\u{2028}' | '\u{2029}'

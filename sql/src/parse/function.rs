@@ -275,7 +275,7 @@ fn is_word(token: Option<&&TokenWithSpan>, text: &str) -> bool {
 }
 
 /// For a statement that creates a function in SQL: where its body is, if that is a string. `None` for any other statement.
-fn quoted_body(statement: &[TokenWithSpan]) -> Option<Option<Location>> {
+pub(super) fn quoted_body(statement: &[TokenWithSpan]) -> Option<Option<Location>> {
     let significant = statement
         .iter()
         .filter(|token| !matches!(token.token, Token::Whitespace(_)));

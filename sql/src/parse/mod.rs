@@ -25,3 +25,4 @@ pub(crate) mod statement;
 mod time_difference;
 mod timestamp_ltz;
 mod unsupported;
+pub(crate) mod variables;

@@ -142,7 +142,13 @@ impl ScriptAnalyzer {
             warnings.extend(PlanWarning::of_options(table, registry));
         }
         for job in std::mem::take(&mut self.jobs) {
-            warnings.extend(job.warnings(registry));
+            // Only a job shows these, so they are new even if they point into an earlier text, such as an init file.
+            for warning in job.warnings(registry) {
+                if !warnings.contains(&warning) {
+                    let warning = self.persistent().located_warning(warning);
+                    self.analyzed.warnings.insert(warning);
+                }
+            }
         }
         warnings.into_iter().for_each(|warning| self.warn(warning));
     }

@@ -193,7 +193,7 @@ fn apply_prunes_the_jobs_that_no_script_names() {
             &["second would be stopped"],
         )?;
         write_script(cluster, "wide.sql", "wide", SUMS)?;
-        for command in ["apply", "run --detach"] {
+        for command in ["apply --detach", "run --detach"] {
             cli(
                 cluster,
                 &format!("{command} wide.sql -p 9"),

@@ -1,10 +1,12 @@
 //! `apply`: makes the cluster run what the scripts say. Each job is found by its `pipeline.name`, and is created, updated,
-//! resumed or left alone; `--prune` stops the others. All jobs are checked before the first one changes.
+//! resumed or left alone; `--prune` stops the others. All jobs are checked before the first one changes, and the
+//! command succeeds once all have started.
 
+use super::table_checks;
 use super::update::{self, JobUpdate, UpdateAction, UpdatePreview};
 use crate::args::{ApplyArgs, ChangeFlags, OutputFormat};
 use crate::client::plan::plan_on_cluster;
-use crate::client::script::{ScriptFile, SqlScript};
+use crate::client::script::SqlScript;
 use crate::client::submit::{setting_of, settings_query, with_state_flags};
 use crate::client::{catalog, connect, operation};
 use crate::error::CliError;
@@ -18,7 +20,7 @@ use holdfast_rest::job_lookup::{has_ended, named};
 use holdfast_rest::model::{JobSummary, JobsOverview};
 use serde_json::json;
 use std::collections::BTreeSet;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 struct DeclaredJob<'a> {
     name: String,
@@ -32,10 +34,11 @@ pub async fn apply(args: &ApplyArgs) -> Result<Exit, CliError> {
         let request = RestRequest::get("/v1/jobs").deadline(Duration::from_secs(seconds.into()));
         connect::connect(&args.target)?.call(&request).await?;
     }
-    let files = args.files.iter().map(|file| ScriptFile::read(file));
     let settings = args.flags.settings.settings();
-    let scripts =
-        ScriptFile::scripts(&files.collect::<Result<Vec<_>, _>>()?, &args.target, &settings).await?;
+    let init = SqlScript::with_flags(&settings)
+        .with_inputs(&args.flags.inputs, &args.target)
+        .await?;
+    let scripts = init.then_job_files(&args.files, &args.target).await?;
     let declared = declared(&scripts, setting_of(&settings, JOB_NAME.info.key))?;
     if args.prune && declared.is_empty() && !args.allow_empty {
         return Err(CliError::usage(
@@ -57,6 +60,9 @@ pub async fn apply(args: &ApplyArgs) -> Result<Exit, CliError> {
             print(&format!("{}:\n{}\n", job.name, state_report::text(state)));
         }
         changes.push(change);
+    }
+    if args.flags.dry_run {
+        check_tables(&client, &declared, &mut changes, &query, is_text).await?;
     }
     let mut stops = match args.prune {
         true => planned_stops(&declared, &known.jobs, args.flags.dry_run),
@@ -81,6 +87,7 @@ pub async fn apply(args: &ApplyArgs) -> Result<Exit, CliError> {
     };
 
     if outcome.is_ok() && !args.flags.dry_run {
+        catalog::change_for_init(&client, &init).await?;
         for script in &scripts {
             catalog::change_all(&client, script).await?;
         }
@@ -109,11 +116,61 @@ pub async fn apply(args: &ApplyArgs) -> Result<Exit, CliError> {
             ));
         }
     }
+    if outcome.is_ok() {
+        outcome = await_starts(&client, &mut changes, &args.flags).await;
+    }
     if !is_text {
         changes.extend(stops);
         print_json(&json!({ "jobs": changes }))?;
     }
     outcome.map(|()| Exit::Ok)
+}
+
+/// Has workers open the tables of all jobs that would run, and notes the findings in their `changes`.
+async fn check_tables(
+    client: &RestClient,
+    declared: &[DeclaredJob<'_>],
+    changes: &mut [JobUpdate],
+    query: &str,
+    is_text: bool,
+) -> Result<(), CliError> {
+    let checked: Vec<_> = declared
+        .iter()
+        .zip(changes)
+        .filter(|(_, change)| change.would_run())
+        .collect();
+    let scripts: Vec<&str> = checked.iter().map(|(job, _)| job.sql).collect();
+    let reports = table_checks::check_all(client, &scripts, query).await?;
+    for ((job, change), report) in checked.into_iter().zip(reports) {
+        if is_text {
+            print(&format!(
+                "tables of {}:\n{}\n",
+                printable(&job.name),
+                table_checks::text(&report)
+            ));
+        }
+        change.record_checks(report);
+    }
+    Ok(())
+}
+
+/// Waits for the jobs, which are all submitted and so start side by side. The error has each one that has not started.
+async fn await_starts(
+    client: &RestClient,
+    changes: &mut [JobUpdate],
+    flags: &ChangeFlags,
+) -> Result<(), CliError> {
+    let began = Instant::now();
+    let mut failures = Vec::new();
+    for change in changes {
+        if let Err(failure) = update::await_start(client, change, flags, began).await {
+            failures.push(failure.message);
+        }
+    }
+    match failures.is_empty() {
+        true => Ok(()),
+        false => Err(CliError::error(failures.join("\n"))),
+    }
 }
 
 /// The jobs of all scripts. `default_name` is the one that `-D` gives.
@@ -124,7 +181,7 @@ fn declared(scripts: &[SqlScript], default_name: Option<String>) -> Result<Vec<D
             let refuse = |what: String| {
                 script.locate(CliError::usage(format!(
                     "the job in line {} {what}",
-                    job.pos.line
+                    script.line_in_file(job.pos.line)
                 )))
             };
             let name = job.settings.get(JOB_NAME.info.key).or(default_name.as_ref());
@@ -176,6 +233,7 @@ fn planned_stops(declared: &[DeclaredJob<'_>], known: &[JobSummary], dry_run: bo
                 reason: refusal,
                 operation: None,
                 predecessor: None,
+                checks: None,
             }
         })
         .collect()

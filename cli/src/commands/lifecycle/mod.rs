@@ -8,6 +8,7 @@ mod apply;
 mod rescale;
 mod resnapshot;
 mod savepoint;
+mod table_checks;
 mod update;
 
 pub use accept::accept;

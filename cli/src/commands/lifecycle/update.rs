@@ -1,9 +1,11 @@
 //! `update`, and the steps of it that `apply` shares: the cluster explains a change, and then makes it. A job that
 //! has ended is not changed: a new job resumes from its last state.
 
+use super::table_checks;
 use crate::args::{ChangeFlags, OutputFormat, UpdateArgs};
 use crate::client::catalog;
 use crate::client::connect;
+use crate::client::job_start::{self, JobAge};
 use crate::client::operation::{self, PendingOperation, REQUEST_DEADLINE, duration_text, location};
 use crate::client::resolve::resolve;
 use crate::client::script::SqlScript;
@@ -16,11 +18,13 @@ use crate::output::console::{print, print_json};
 use crate::output::printable;
 use crate::output::state_report;
 use holdfast_dataflow::compatibility::StateReport;
+use holdfast_dataflow::table_check::TableCheckReport;
 use holdfast_local::exit::Exit;
 use holdfast_rest::client::{Idempotency, Method, RestClient, RestRequest};
 use holdfast_rest::model::{OperationInfo, RESUME_PARAMETER, Resumption};
 use holdfast_sql::{JobKind, JobScript, ScriptStep};
 use serde::{Deserialize, Serialize};
+use std::time::{Duration, Instant};
 
 /// What the cluster says of a new script.
 #[derive(Debug, Default, Deserialize)]
@@ -82,6 +86,9 @@ pub(super) struct JobUpdate {
     pub operation: Option<OperationInfo>,
     #[serde(skip_serializing_if = "Option::is_none")]
     pub predecessor: Option<Predecessor>,
+    /// What a dry run has found in the job's tables.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub checks: Option<TableCheckReport>,
 }
 
 impl JobUpdate {
@@ -108,7 +115,25 @@ impl JobUpdate {
             state: preview.state.filter(|_| !preview.unchanged),
             reason: preview.rejection.filter(|_| !preview.unchanged),
             operation: None,
+            checks: None,
         }
+    }
+
+    /// Whether the job runs after the change. One that has finished with this script does not.
+    pub(super) fn would_run(&self) -> bool {
+        self.action != UpdateAction::Unchanged || self.predecessor.is_none()
+    }
+
+    /// Notes a dry run's check of the tables. An error in one of them refuses the change.
+    pub(super) fn record_checks(&mut self, report: TableCheckReport) {
+        if let Some(refusal) = table_checks::refusal(&report) {
+            self.action = UpdateAction::Refused;
+            self.reason = Some(match self.reason.take() {
+                Some(earlier) => format!("{earlier}. Also, {refusal}"),
+                None => refusal,
+            });
+        }
+        self.checks = Some(report);
     }
 
     /// Notes how the attempt to make the change has ended.
@@ -169,7 +194,7 @@ pub fn inserts(script: &SqlScript) -> Result<Vec<&JobScript>, CliError> {
     match jobs.iter().find(|job| matches!(job.kind, JobKind::Query { .. })) {
         Some(query) => refuse(format!(
             "the SELECT in line {} has no INSERT INTO: only jobs that write to tables are updated",
-            query.pos.line
+            script.line_in_file(query.pos.line)
         )),
         None if jobs.is_empty() && script.analyzed.scripts().next().is_some() => {
             refuse("the script only explains its jobs: remove EXPLAIN".to_owned())
@@ -178,7 +203,7 @@ pub fn inserts(script: &SqlScript) -> Result<Vec<&JobScript>, CliError> {
     }
 }
 
-fn post(path: String, sql: &str) -> RestRequest {
+pub(super) fn post(path: String, sql: &str) -> RestRequest {
     RestRequest::new(Method::POST, path, Idempotency::Idempotent)
         .header("content-type", "application/sql")
         .body(sql.to_owned())
@@ -220,6 +245,36 @@ async fn create(
     Ok(())
 }
 
+/// Waits until the job of a change has started, unless the command is detached. An unchanged job may never have. The
+/// timeout counts from `began`.
+///
+/// # Errors
+/// With the job's error, which `change` then has too.
+pub(super) async fn await_start(
+    client: &RestClient,
+    change: &mut JobUpdate,
+    flags: &ChangeFlags,
+    began: Instant,
+) -> Result<(), CliError> {
+    let age = match change.action {
+        _ if flags.detach || flags.dry_run => return Ok(()),
+        UpdateAction::Created => JobAge::New,
+        UpdateAction::Unchanged | UpdateAction::Updated if change.would_run() => JobAge::Existing,
+        _ => return Ok(()),
+    };
+    let timeout = Duration::from_secs(flags.start_timeout.into());
+    let outcome = job_start::await_start(
+        client,
+        change.jobid.as_deref().unwrap_or_default(),
+        age,
+        began,
+        timeout,
+    )
+    .await;
+    change.record(&outcome);
+    outcome
+}
+
 /// Creates or updates the job, waits unless `detaches`, and notes the outcome in `change`.
 ///
 /// # Errors
@@ -258,7 +313,10 @@ pub(super) async fn execute(
 
 pub async fn update(args: &UpdateArgs) -> Result<Exit, CliError> {
     let settings = args.flags.settings.settings();
-    let script = SqlScript::with_jobs(&args.file, &args.job.target, None, &settings).await?;
+    let init = SqlScript::with_flags(&settings)
+        .with_inputs(&args.flags.inputs, &args.job.target)
+        .await?;
+    let script = init.then_job_file(&args.file, &args.job.target).await?;
     if script.analyzed.scripts().next().is_none() {
         return Err(script.locate(CliError::usage(
             "the script has no INSERT INTO, and an update takes one",
@@ -288,7 +346,15 @@ pub async fn update(args: &UpdateArgs) -> Result<Exit, CliError> {
     if let (OutputFormat::Table, Some(state)) = (output, &change.state) {
         print(&state_report::text(state));
     }
+    if args.flags.dry_run && change.would_run() {
+        let report = table_checks::check(&client, &new.sql, &query).await?;
+        if output == OutputFormat::Table {
+            print(&format!("tables:\n{}", table_checks::text(&report)));
+        }
+        change.record_checks(report);
+    }
     if change.reason.is_none() && !args.flags.dry_run {
+        catalog::change_for_init(&client, &init).await?;
         catalog::change_all(&client, &script).await?;
     }
     let mut outcome = Ok(());
@@ -297,6 +363,10 @@ pub async fn update(args: &UpdateArgs) -> Result<Exit, CliError> {
     } else if change.action != UpdateAction::Unchanged && !args.flags.dry_run {
         outcome = execute(&client, &mut change, &new.sql, &query, args.flags.detach).await;
         change.record(&outcome);
+    }
+    // The leader has confirmed an update with a checkpoint, and `update` reports no more than that of a job that it leaves alone.
+    if outcome.is_ok() && change.action == UpdateAction::Created {
+        outcome = await_start(&client, &mut change, &args.flags, Instant::now()).await;
     }
     match output {
         OutputFormat::Json => print_json(&serde_json::json!(change))?,

@@ -191,7 +191,9 @@ pub async fn takeover(args: &TakeoverArgs) -> Result<Exit, CliError> {
     let config = crate::setup::config::load(args.config.as_deref(), &settings)?.config;
     let config = at_current_level(config)?;
     holdfast_runtime::kerberos::install(&config).map_err(CliError::invalid)?;
-    let script = SqlScript::with_jobs(&args.file, &args.target, None, &settings).await?;
+    let script = SqlScript::with_flags(&settings)
+        .then_job_file(&args.file, &args.target)
+        .await?;
     let plans = plans(args, &script, &config)?;
     let (Some(plan), false) = (plans.first(), args.dry_run) else {
         return dry_run(args, &plans, &config).await;

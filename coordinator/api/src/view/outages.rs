@@ -3,12 +3,10 @@
 use super::ClusterSnapshot;
 use holdfast_machine::state::{Job, JobStatus};
 use holdfast_proto::control::ServerOutage;
-use holdfast_rest::model::JobWarning;
+use holdfast_rest::model::{JobWarning, SERVER_UNAVAILABLE};
 use std::cmp::Reverse;
 use std::collections::BTreeSet;
 
-/// The kind of a server that fails or does not answer.
-pub const SERVER_UNAVAILABLE: &str = "server-unavailable";
 /// Servers that one warning names.
 const SERVERS_SHOWN: usize = 3;
 

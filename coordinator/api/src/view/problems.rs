@@ -127,8 +127,16 @@ fn paused(cluster_snapshot: ClusterSnapshot<'_>, worker: &str) -> Option<Problem
 fn server_outage(cluster_snapshot: ClusterSnapshot<'_>, job: &Job) -> Option<ProblemInfo> {
     let outage = outages::warning(cluster_snapshot, job)?;
     Some(match outages::has_error(cluster_snapshot, job) {
-        true => error(outages::SERVER_UNAVAILABLE, outage.message, outage.advice),
-        false => warning(outages::SERVER_UNAVAILABLE, outage.message, outage.advice),
+        true => error(
+            holdfast_rest::model::SERVER_UNAVAILABLE,
+            outage.message,
+            outage.advice,
+        ),
+        false => warning(
+            holdfast_rest::model::SERVER_UNAVAILABLE,
+            outage.message,
+            outage.advice,
+        ),
     })
 }
 

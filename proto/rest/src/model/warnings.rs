@@ -14,6 +14,9 @@ pub struct JobWarning {
     pub advice: String,
 }
 
+/// The [`JobWarning::kind`] of a server that fails or does not answer.
+pub const SERVER_UNAVAILABLE: &str = "server-unavailable";
+
 /// The [`RowWarning::message`] of what an ended job has left on other servers.
 pub const LEFTOVERS: &str = "things that the job leaves on other servers";
 
