@@ -1,12 +1,12 @@
 //! What a coordinator hands to its REST API. The API is the crate `holdfast-api`, which depends on this one.
 
-use crate::describer::FunctionDescriber;
 use crate::features::WorkerLevels;
 use crate::leader::ports::Snapshots;
 use crate::live::LiveReceiver;
 use crate::recovery::BackupFailures;
 use crate::results::ResultRelay;
 use crate::timeline::SharedEventCollector;
+use crate::worker_requests::WorkerRequests;
 use futures::future::LocalBoxFuture;
 use holdfast_common::clock::{SharedClock, SharedRandom};
 use holdfast_common::config::Configuration;
@@ -35,8 +35,8 @@ pub struct ApiDeps {
     pub relay: ResultRelay,
     /// The feature levels of the workers' builds.
     pub workers: WorkerLevels,
-    /// The workers that describe calls of user-defined functions.
-    pub describer: FunctionDescriber,
+    /// Asks workers to describe calls of user-defined functions, and to check tables.
+    pub worker_requests: WorkerRequests,
     pub planner: PlanCache,
     /// Snapshot storage, for `fsck`.
     pub snapshots: Arc<dyn Snapshots>,

@@ -1,7 +1,6 @@
 //! The gRPC service that workers register with. It admits or rejects a worker and forwards its messages to the leader's
 //! services. A follower redirects the worker to the leader.
 
-use crate::describer::{DescribingWorker, FunctionDescriber};
 use crate::features::AdmissionError;
 use crate::features::{Admitted, WorkerLevels};
 use crate::leader::input::{LeaderInput, Registration, SessionId};
@@ -9,6 +8,7 @@ use crate::leader::log::ReplicatedLog;
 use crate::leader::searches::WorkerSearches;
 use crate::leader::wire;
 use crate::timeline::SharedEventCollector;
+use crate::worker_requests::{RequestTarget, WorkerAbilities, WorkerRequests};
 use futures::Stream;
 use holdfast_common::clock::millis;
 use holdfast_common::delta::DeltaCodec;
@@ -68,7 +68,7 @@ pub struct ControlHub {
     cluster_name: Arc<str>,
     log: Arc<OnceLock<Arc<dyn ReplicatedLog>>>,
     pub(crate) levels: WorkerLevels,
-    pub(crate) describer: FunctionDescriber,
+    pub(crate) requests: WorkerRequests,
     collector: Option<SharedEventCollector>,
     searches: Arc<Mutex<WorkerSearches>>,
     started: Instant,
@@ -83,7 +83,7 @@ impl ControlHub {
             cluster_name: cluster_name.into(),
             log: Arc::new(OnceLock::new()),
             levels: WorkerLevels::default(),
-            describer: FunctionDescriber::default(),
+            requests: WorkerRequests::default(),
             collector: None,
             searches: Arc::default(),
             started: Instant::now(),
@@ -232,6 +232,7 @@ impl Control for ControlService {
         if let Some(collector) = &self.hub.collector {
             collector.update(|collector, now_ms| collector.registered(now_ms, session, &register));
         }
+        let abilities = WorkerAbilities::of(&register);
         let hello =
             wire::hello(session, register).map_err(|error| Status::invalid_argument(error.to_string()))?;
         let collector = self
@@ -241,10 +242,8 @@ impl Control for ControlService {
             .map(|collector| (collector, hello.incarnation));
         let (outgoing, messages) = mpsc::channel(WORKER_QUEUE_MAX);
         let worker = outgoing.downgrade();
-        let describer = self.hub.describer.clone();
-        let describing = hello
-            .allows_user_code
-            .then(|| DescribingWorker::new(hello.resource_id.clone(), worker.clone()));
+        let requests = self.hub.requests.clone();
+        let target = RequestTarget::new(abilities, worker.clone());
         let event = ControlEvent::Attached {
             hello: Box::new(hello),
             outgoing,
@@ -253,8 +252,8 @@ impl Control for ControlService {
             return Ok(one(Body::NotLeader(self.hub.not_leader())));
         }
         tokio::spawn(async move {
-            forward(session, stream, active.events, collector, &describer, describing).await;
-            describer.detach(session);
+            forward(session, stream, active.events, collector, &requests, target).await;
+            requests.detach(session);
             drop(admitted);
         });
         if let Some(log) = self.hub.log.get() {
@@ -304,9 +303,10 @@ async fn forward(
     mut stream: Streaming<WorkerMessage>,
     events: mpsc::Sender<ControlEvent>,
     collector: Option<(SharedEventCollector, Incarnation)>,
-    describer: &FunctionDescriber,
-    mut describing: Option<DescribingWorker>,
+    requests: &WorkerRequests,
+    target: RequestTarget,
 ) {
+    let mut target = Some(target);
     let mut acks = DeltaCodec::default();
     loop {
         let message = tokio::select! {
@@ -322,11 +322,19 @@ async fn forward(
             }
         };
         // `Welcome` must be the first message, and a worker sends nothing until it has that.
-        if let Some(worker) = describing.take() {
-            describer.attach(session, worker);
+        if let Some(worker) = target.take() {
+            requests.attach(session, worker);
         }
         if let Some(WorkerBody::FunctionDescribed(described)) = message.body {
-            describer.answered(session, described);
+            requests.answered(session, described.id, described.result);
+            continue;
+        }
+        if let Some(WorkerBody::TablesChecked(checked)) = message.body {
+            requests.answered(session, checked.id, checked.report);
+            continue;
+        }
+        if let Some(WorkerBody::FaultInjected(injected)) = message.body {
+            requests.answered(session, injected.id, injected.refusal.into());
             continue;
         }
         wire::decode_ack(&mut message, &mut acks);

@@ -17,13 +17,19 @@ pub mod results;
 mod run;
 mod storage;
 mod storage_watch;
+mod table_checks;
 pub mod timeline;
 mod warnings;
+mod worker_faults;
+mod worker_requests;
 
 pub use addresses::bind_addresses;
 pub use api_deps::{ApiDeps, ServeApi};
-pub use describer::FunctionDescriber;
+pub use describer::describe_function;
 pub use run::{CoordinatorError, run};
 pub use storage::NO_STORAGE;
+pub use table_checks::check_tables;
+pub use worker_faults::{FaultOrderError, inject_into_worker};
+pub use worker_requests::WorkerRequests;
 
 use holdfast_common::histogram;

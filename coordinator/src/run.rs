@@ -130,7 +130,7 @@ async fn run_until(
     let hub = ControlHub::new(&settings.raft.cluster_name)
         .with_collector(rest.is_some().then(|| collector.clone()));
     let workers = hub.levels.clone();
-    let describer = hub.describer.clone();
+    let worker_requests = hub.requests.clone();
     let relay = ResultRelay::default();
     let routes = tonic::service::Routes::new(hub.service()).add_service(relay.service());
     let is_rpc_on_loopback = is_on_loopback(&rpc);
@@ -214,7 +214,7 @@ async fn run_until(
         relay,
         zookeeper: zookeeper.handle.clone(),
         workers,
-        describer,
+        worker_requests,
         collector,
         registry,
         config: config.clone(),

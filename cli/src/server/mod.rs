@@ -5,13 +5,14 @@ mod address_discovery;
 mod key_rotation;
 pub(crate) mod open_ports;
 pub(crate) mod own_address;
+mod restarter;
 mod yarn;
 
-use crate::args::{CoordinatorArgs, ProcessArgs};
+use crate::args::{CoordinatorArgs, FixtureFlags, WorkerArgs};
 use crate::error::CliError;
 use crate::setup::logging::init_log;
 use crate::setup::signals::stop_signal;
-use crate::setup::{config, connectors};
+use crate::setup::{config, server_connectors};
 use holdfast_agent::WorkerError;
 use holdfast_common::clock::SystemClock;
 use holdfast_common::config::kubernetes::{self, Pod};
@@ -60,17 +61,18 @@ pub fn coordinator(args: &CoordinatorArgs) -> Result<Exit, CliError> {
     }
     cluster_files::protect_config_file(args.process.config.as_deref());
     let keys = KeyRotation::of(&args.process)?;
-    run(ServerRole::Coordinator, &loaded, &warnings, keys)
+    run(ServerRole::Coordinator, &loaded, &warnings, keys, &args.fixtures)
 }
 
 /// `worker`.
 ///
 /// # Errors
 /// See [`crate::exit`].
-pub fn worker(args: &ProcessArgs) -> Result<Exit, CliError> {
-    let loaded = config::load(args.config.as_deref(), &args.define)?;
-    cluster_files::protect_config_file(args.config.as_deref());
-    run(ServerRole::Worker, &loaded, &[], KeyRotation::of(args)?)
+pub fn worker(args: &WorkerArgs) -> Result<Exit, CliError> {
+    let loaded = config::load(args.process.config.as_deref(), &args.process.define)?;
+    cluster_files::protect_config_file(args.process.config.as_deref());
+    let keys = KeyRotation::of(&args.process)?;
+    run(ServerRole::Worker, &loaded, &[], keys, &args.fixtures)
 }
 
 /// Logs the warnings about the settings, and runs until SIGTERM or SIGINT.
@@ -82,6 +84,7 @@ pub(crate) fn run(
     loaded: &Loaded,
     warnings: &[String],
     keys: Option<KeyRotation>,
+    fixtures: &FixtureFlags,
 ) -> Result<Exit, CliError> {
     let config = &match holdfast_common::config::yarn::applies(&loaded.config) {
         true => with_container(role, &loaded.config)?,
@@ -94,6 +97,7 @@ pub(crate) fn run(
     for warning in loaded.news().iter().chain(warnings) {
         tracing::warn!("{warning}");
     }
+    restarter::allow_drills(config).map_err(CliError::invalid)?;
     raise_open_files();
     disable_huge_pages();
     if matches!(role, ServerRole::Worker) {
@@ -120,7 +124,7 @@ pub(crate) fn run(
     }
     let mut shutdown = Box::pin(runtime.block_on(async { stop_signal() })?);
     let outcome = match install_security(config, for_clients, &runtime, &mut shutdown)? {
-        ControlFlow::Continue(()) => runtime.block_on(serve(role, config, shutdown)),
+        ControlFlow::Continue(()) => runtime.block_on(serve(role, config, fixtures, shutdown)),
         ControlFlow::Break(()) => Ok(Exit::Ok),
     };
     // What is left of blocking work (an upload to a storage that does not answer) must not hold the exit up.
@@ -220,6 +224,7 @@ fn raise_open_files() {
 async fn serve(
     role: ServerRole,
     config: &Configuration,
+    fixtures: &FixtureFlags,
     mut shutdown: impl Future<Output = ()> + Send + Unpin + 'static,
 ) -> Result<Exit, CliError> {
     reject_second_cluster(config).await?;
@@ -237,7 +242,7 @@ async fn serve(
     if role == ServerRole::Coordinator && config.is_set(options::RAFT_VOTERS.info.key) {
         tokio::spawn(crate::machine::apply_as_voter(config.clone()));
     }
-    let registry = connectors(config);
+    let registry = server_connectors(config, fixtures)?;
     let clock = Arc::new(SystemClock);
     let random = Arc::new(SystemRandom);
     match role {

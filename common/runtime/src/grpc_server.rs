@@ -1,5 +1,6 @@
 //! The connections of a coordinator's RPC port, and which services each of them may call.
 
+use crate::faults::ConnectionPeer;
 use crate::net::{BoxFuture, Listener, NetStream};
 use crate::security::{self, Endpoint, exposure};
 use crate::tls::PeerRights;
@@ -111,7 +112,7 @@ impl<F: Fn(&io::Error) + Send + Sync + 'static> Stream for Incoming<F> {
             let (listener, refused) = (Arc::clone(listener), Arc::clone(refused));
             Box::pin(async move { listener.next(|error| refused(error)).await })
         });
-        let stream = ready!(next.as_mut().poll(cx));
+        let stream = ready!(next.as_mut().poll(cx)).gated(ConnectionPeer::Accepted);
         *accepting = None;
         // Without it small answers wait for others; one that is refused it is closed already.
         let _ = stream.set_nodelay();

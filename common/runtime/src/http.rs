@@ -1,5 +1,6 @@
 //! Connections for clients of HTTP and gRPC, with TLS or without.
 
+use crate::faults::{self, ConnectionPeer};
 use crate::resolver::HostResolver;
 use crate::tls::TlsContext;
 use crate::{AddressBook, BoxFuture, ByteStream, NetStream};
@@ -55,6 +56,8 @@ impl Service<Uri> for HttpDialer {
         let (connecting, tls) = (self.tcp.call(uri.clone()), self.tls.clone());
         let deadline = self.deadline;
         Box::pin(async move {
+            let addr = uri.authority().map(ToString::to_string).unwrap_or_default();
+            faults::before_dialling(&addr).await;
             let host = uri.host().unwrap_or_default();
             let tcp = match AddressBook::with(host).zip(uri.port_u16()) {
                 Some((names, port)) => {
@@ -65,10 +68,11 @@ impl Service<Uri> for HttpDialer {
                 }
                 None => connecting.await?.into_inner(),
             };
-            Ok(TokioIo::new(match tls {
+            let stream = match tls {
                 Some(tls) => tls.connect_to_coordinator(host, tcp).await?,
                 None => NetStream::Tcp(tcp),
-            }))
+            };
+            Ok(TokioIo::new(stream.gated(ConnectionPeer::Dialled(addr))))
         })
     }
 }

@@ -10,6 +10,7 @@ mod address_book;
 pub mod allocator;
 mod blocking;
 pub mod external_http;
+pub mod faults;
 mod grpc;
 mod grpc_server;
 pub mod host;

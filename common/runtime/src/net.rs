@@ -1,5 +1,6 @@
 //! Listening, accepting, connecting.
 
+use crate::faults::{self, ConnectionPeer, GatedStream};
 use crate::security::{self, Endpoint, local_users};
 use crate::tls::listener::TlsListener;
 use crate::{address_book, simulated};
@@ -37,6 +38,8 @@ pub enum NetStream {
     /// Over TLS. What is written may wait until it is flushed.
     Tls(Box<tokio_rustls::TlsStream<TcpStream>>),
     Simulated(SimulatedStream),
+    /// One of the others, in a process that allows drills: see [`Self::gated`].
+    Gated(Box<GatedStream>),
 }
 
 /// A listener that belongs to no runtime yet.
@@ -186,13 +189,15 @@ pub async fn connect(addr: &str) -> io::Result<NetStream> {
 /// # Errors
 /// Those of the operating system, or if the handshake fails.
 pub async fn connect_internal(addr: &str) -> io::Result<NetStream> {
-    match security::tls(Endpoint::Internal) {
+    faults::before_dialling(addr).await;
+    let stream = match security::tls(Endpoint::Internal) {
         Some(tls) => {
             tls.connect(host_of(addr).unwrap_or(addr), address_book::connect(addr).await?)
-                .await
+                .await?
         }
-        None => connect(addr).await,
-    }
+        None => connect(addr).await?,
+    };
+    Ok(stream.gated(ConnectionPeer::Dialled(addr.to_owned())))
 }
 
 impl NetStream {
@@ -203,6 +208,7 @@ impl NetStream {
             Self::Tcp(stream) => Some(stream),
             Self::Tls(stream) => Some(stream.get_ref().0),
             Self::Simulated(_) => None,
+            Self::Gated(_) => self.ungated().socket(),
         }
     }
 
@@ -249,6 +255,7 @@ impl AsyncRead for NetStream {
                 read => read,
             }),
             Self::Simulated(pipe) => Pin::new(pipe).poll_read(cx, buf),
+            Self::Gated(gated) => Pin::new(gated).poll_read(cx, buf),
         }
     }
 }
@@ -259,6 +266,7 @@ impl AsyncWrite for NetStream {
             Self::Tcp(stream) => Pin::new(stream).poll_write(cx, buf),
             Self::Tls(stream) => Pin::new(stream).poll_write(cx, buf),
             Self::Simulated(pipe) => Pin::new(pipe).poll_write(cx, buf),
+            Self::Gated(gated) => Pin::new(gated).poll_write(cx, buf),
         }
     }
 
@@ -267,6 +275,7 @@ impl AsyncWrite for NetStream {
             Self::Tcp(stream) => Pin::new(stream).poll_flush(cx),
             Self::Tls(stream) => Pin::new(stream).poll_flush(cx),
             Self::Simulated(pipe) => Pin::new(pipe).poll_flush(cx),
+            Self::Gated(gated) => Pin::new(gated).poll_flush(cx),
         }
     }
 
@@ -275,6 +284,7 @@ impl AsyncWrite for NetStream {
             Self::Tcp(stream) => Pin::new(stream).poll_shutdown(cx),
             Self::Tls(stream) => Pin::new(stream).poll_shutdown(cx),
             Self::Simulated(pipe) => Pin::new(pipe).poll_shutdown(cx),
+            Self::Gated(gated) => Pin::new(gated).poll_shutdown(cx),
         }
     }
 }

@@ -87,6 +87,8 @@ options! {
     HEARTBEAT_TIMEOUT: Duration = "heartbeat.timeout", Some("2 s"), Process, "Time without a heartbeat after which the leader considers a worker lost; longer while the network or a machine is measurably slow. Workers use it for their connections to each other, too: set the same value everywhere. A broken connection whose worker refuses a new one is noticed at once. Flink: 50 s.";
     BLOCKLIST_ENABLED: bool = "cluster.resource-blocklist.enabled", Some("true"), Process, "Whether the leader blocks a worker that other workers cannot reach, that cannot write to snapshot storage, or that is starved of CPU. The jobs of a blocked worker move to other workers, and so does a job that a worker stalls.";
     BLOCKLIST_TIMEOUT: Duration = "cluster.resource-blocklist.item.timeout", Some("10 min"), Process, "How long a worker stays blocked, unless the request that blocks it names another time.";
+    DRILL_ENABLED: bool = "drill.enabled", Some("false"), Process, "Whether this process injects faults into itself when `holdfast drill --rest` asks for them with the admin token: it exits, falls silent, or cuts its links. The leader and each victim need it.";
+    DRILL_ASSUME_RESTART: bool = "drill.assume-restart", Some("false"), Process, "Whether a drill may end this process although it has recognized nothing that restarts it. Set it under Docker's restart policy, Nomad or another supervisor. Holdfast's supervisor, systemd, Kubernetes and YARN are recognized.";
 
     // SQL gateway
     SQL_GATEWAY_IDLE_TIMEOUT: Duration = "sql-gateway.session.idle-timeout", Some("10 min"), Process, "A session of the SQL gateway is closed after this long without a request; `0 ms` for never.";

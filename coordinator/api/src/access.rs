@@ -137,6 +137,9 @@ mod tests {
             (Method::GET, "/artifacts/00", Some(TokenRole::Admin)),
             (Method::PUT, "/artifacts/00", Some(TokenRole::Admin)),
             (Method::POST, "/functions/describe", Some(TokenRole::Admin)),
+            (Method::POST, "/sql/check", Some(TokenRole::Admin)),
+            (Method::POST, "/drill/faults", Some(TokenRole::Admin)),
+            (Method::POST, "/drill/orders", Some(TokenRole::Admin)),
             (Method::PATCH, "/jobs/1", Some(TokenRole::Admin)),
         ] {
             assert_eq!(needed(&method, path), right, "{path}");

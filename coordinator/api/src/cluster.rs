@@ -39,6 +39,11 @@ pub(crate) async fn cluster(
     Json(readiness::complete(&api, cluster))
 }
 
+/// This coordinator's own response to `/cluster`.
+pub(super) async fn own_view(api: &Api, moment: &ApiSnapshot) -> ClusterInfo {
+    readiness::complete(api, with_contacts(api, own_cluster(api, moment)).await)
+}
+
 /// Marks who responds. The leader knows that from its heartbeats; any other coordinator probes the members.
 async fn with_contacts(api: &Api, mut cluster: ClusterInfo) -> ClusterInfo {
     let silent = match cluster.leader == Some(cluster.answered_by) {

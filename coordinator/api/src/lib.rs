@@ -19,6 +19,7 @@ mod config;
 mod connections;
 mod damage;
 mod detour;
+mod drill;
 mod error;
 mod features;
 mod flink;
@@ -49,6 +50,7 @@ mod server;
 mod sql_gateway;
 mod submit;
 mod summaries;
+mod table_checks;
 mod timeline;
 mod user_code;
 pub mod view;
@@ -81,6 +83,7 @@ pub(crate) struct Api {
     rest_peers: config::RestPeers,
     clients: results::ResultClients,
     catalog_changes: catalogs::CatalogChanges,
+    drill: drill::DrillFaults,
     enrolments: machines::Enrolments,
     forwarder: Forwarder,
     browsers: browsers::BrowserPolicy,
@@ -131,6 +134,7 @@ impl Api {
             importing: tokio::sync::Mutex::default(),
             backup_permits: Arc::new(tokio::sync::Semaphore::new(backup::BACKUPS_CONCURRENT)),
             catalog_changes: Default::default(),
+            drill: drill::DrillFaults::default(),
             enrolments: machines::Enrolments::default(),
             forwarder: Forwarder::new(deps.handle.clone()),
             deps,

@@ -19,6 +19,7 @@ use axum::routing::{delete, get, post};
 use futures::future::LocalBoxFuture;
 use holdfast_common::config::options;
 use holdfast_common::{NodeId, limits};
+use holdfast_runtime::faults::ConnectionPeer;
 use holdfast_runtime::security::local_users::{self, LocalUserError};
 use holdfast_runtime::security::{self, Endpoint};
 use holdfast_runtime::{Listener, NetStream};
@@ -108,6 +109,7 @@ async fn connection(
         .socket()
         .and_then(|socket| Some(socket.peer_addr().ok()?.ip().to_canonical()));
     let is_plain = matches!(stream, NetStream::Tcp(_));
+    let stream = stream.gated(ConnectionPeer::Client);
     let service = hyper::service::service_fn(move |mut request: hyper::Request<Incoming>| {
         let (api, router) = (api.clone(), router.clone());
         let (hosts, trust) = (hosts.clone(), trust.clone());
@@ -215,6 +217,7 @@ fn local() -> Router<Arc<Api>> {
     flink::local()
         .merge(user_code::local())
         .merge(machines::local())
+        .merge(super::drill::local())
         .route("/cluster", get(cluster::cluster))
         .route("/health", get(readiness::health))
         .route("/metrics", get(metrics::metrics))
@@ -233,11 +236,13 @@ fn needs_leader() -> Router<Arc<Api>> {
         .merge(super::backup::routes())
         .merge(user_code::needs_leader())
         .merge(machines::needs_leader())
+        .merge(super::drill::needs_leader())
         .route("/security/keys", get(closing::keys))
         .route("/problems", get(cluster::problems))
         .route("/timeline", get(timeline::timeline))
         .route("/overview", get(cluster::overview))
         .route("/jobs", get(jobs::jobs).post(submit::submit))
+        .route(super::table_checks::CHECK_PATH, post(super::table_checks::check))
         .route("/jobs/overview", get(jobs::jobs_overview))
         .route("/jobs/{job}", get(jobs::job).patch(jobs::patch_job))
         .route("/jobs/{job}/status", get(jobs::job_status))

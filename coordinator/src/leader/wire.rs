@@ -101,7 +101,9 @@ pub fn message(message: WorkerMessage) -> Result<FromWorker, WorkerMessageError>
     Ok(match body {
         Body::Register(_) => return Err(WorkerMessageError::DuplicateRegistration),
         Body::AckDelta(_) => return Err(WorkerMessageError::CorruptAck),
-        Body::FunctionDescribed(_) => return Err(WorkerMessageError::NotForCore),
+        Body::FunctionDescribed(_) | Body::TablesChecked(_) | Body::FaultInjected(_) => {
+            return Err(WorkerMessageError::NotForCore);
+        }
         Body::Heartbeat(m) => FromWorker::Heartbeat {
             reports: reports(m.attempts)?,
             sequence: m.sequence,

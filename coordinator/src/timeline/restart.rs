@@ -153,8 +153,16 @@ impl Restart {
             .failed
             .as_ref()
             .and_then(|failed| inputs.collector.seen(job.id, failed.id));
-        if let (Some(before), Some(ends)) = (before, &self.ends) {
-            self.event.record.output_before_ms = last_output_ms(before, ends);
+        if let Some(ends) = &self.ends {
+            let record = &mut self.event.record;
+            // A worker that was lost together with the former leader has reported nothing to this one. Its sinks took their
+            // last row before that loss.
+            let reported = before.map_or(0, |before| progress(before, &ends.sinks).count());
+            let has_unreported_sink = record.worker.is_some() && reported < tasks(&ends.sinks).count();
+            let last_row_ms = before.and_then(|before| last_output_ms(before, ends));
+            record.output_before_ms = last_row_ms
+                .or(record.output_before_ms)
+                .or(has_unreported_sink.then_some(record.began_ms));
         }
         if current.number > self.number {
             self.follow(inputs, job, current, before);

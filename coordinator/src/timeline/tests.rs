@@ -478,6 +478,30 @@ fn the_next_leader_finishes_a_restart_event_without_unknown_metrics() {
 }
 
 #[test]
+fn a_worker_that_is_lost_with_the_leader_has_an_output_gap() {
+    let mut play = Play::running();
+    play.at(2400).report(1, 140, (1010, 2390));
+    play.at(2900).elect(2);
+    play.at(2910).attach(2);
+    play.at(4900).remove(1);
+    play.at(4901).fail("worker-1 is lost");
+    play.at(4910).place(2);
+    play.at(4920).run();
+    play.at(5000).report(2, 20, (4930, 4990));
+    let [restart] = &play.events(FailoverKind::Restart)[..] else {
+        panic!()
+    };
+    assert_eq!(
+        (
+            restart.began_ms,
+            restart.output_before_ms,
+            restart.output_after_ms
+        ),
+        (2820, Some(2820), Some(4930))
+    );
+}
+
+#[test]
 fn restarts_between_polls_and_consecutive_restarts_are_each_an_event() {
     let mut play = Play::running();
     play.at(2400).report(1, 140, (0, 0));

@@ -137,6 +137,7 @@ async fn accept(listener: Listener, server: Arc<SharedServer>, session_end: Sess
                 return;
             },
             stream = listener.next(|error| tracing::warn!(%error, "failed to accept a ZooKeeper connection")) => {
+                let stream = stream.gated(holdfast_runtime::faults::ConnectionPeer::Client);
                 connections.spawn(serve_connection(stream, Arc::clone(&server), session_end.clone()));
             }
         }

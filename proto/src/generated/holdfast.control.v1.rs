@@ -3,7 +3,7 @@
 pub struct WorkerMessage {
     #[prost(
         oneof = "worker_message::Body",
-        tags = "1, 2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 45, 50, 80, 130"
+        tags = "1, 2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 45, 50, 80, 82, 83, 130"
     )]
     pub body: ::core::option::Option<worker_message::Body>,
 }
@@ -40,6 +40,10 @@ pub mod worker_message {
         Watermarks(super::GroupWatermarks),
         #[prost(message, tag = "80")]
         FunctionDescribed(super::FunctionDescribed),
+        #[prost(message, tag = "82")]
+        TablesChecked(super::TablesChecked),
+        #[prost(message, tag = "83")]
+        FaultInjected(super::FaultInjected),
         #[prost(message, tag = "130")]
         Ping(super::Ping),
     }
@@ -48,7 +52,7 @@ pub mod worker_message {
 pub struct CoordinatorMessage {
     #[prost(
         oneof = "coordinator_message::Body",
-        tags = "1, 2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 12, 13, 50, 70, 71, 80, 81"
+        tags = "1, 2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 12, 13, 50, 70, 71, 80, 81, 82, 83"
     )]
     pub body: ::core::option::Option<coordinator_message::Body>,
 }
@@ -92,6 +96,10 @@ pub mod coordinator_message {
         DescribeFunction(super::DescribeFunction),
         #[prost(message, tag = "81")]
         CachePlan(super::CachePlan),
+        #[prost(message, tag = "82")]
+        CheckTables(super::CheckTables),
+        #[prost(message, tag = "83")]
+        InjectFault(super::InjectFault),
     }
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
@@ -1060,6 +1068,51 @@ pub struct FunctionDescribed {
     #[prost(bytes = "bytes", tag = "2")]
     pub result: ::prost::bytes::Bytes,
 }
+/// Open the tables of a job without writing anything. Only to a worker that has registered with feature level 6 or higher.
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct CheckTables {
+    /// Returned in the answer.
+    #[prost(uint64, tag = "1")]
+    pub id: u64,
+    /// The worker plans the job itself.
+    #[prost(string, tag = "2")]
+    pub sql: ::prost::alloc::string::String,
+    #[prost(btree_map = "string, string", tag = "3")]
+    pub config: ::prost::alloc::collections::BTreeMap<
+        ::prost::alloc::string::String,
+        ::prost::alloc::string::String,
+    >,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct TablesChecked {
+    #[prost(uint64, tag = "1")]
+    pub id: u64,
+    /// A TableCheckReport as JSON (dataflow/src/table_check.rs).
+    #[prost(bytes = "bytes", tag = "2")]
+    pub report: ::prost::bytes::Bytes,
+}
+/// Inject a drill's fault into the worker's own process. Only to a worker that has registered with feature level 6 or higher.
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct InjectFault {
+    /// Returned in the answer.
+    #[prost(uint64, tag = "1")]
+    pub id: u64,
+    #[prost(enumeration = "WorkerFaultKind", tag = "2")]
+    pub kind: i32,
+    #[prost(uint64, tag = "3")]
+    pub duration_ms: u64,
+    /// Only check that the fault would be accepted.
+    #[prost(bool, tag = "4")]
+    pub is_dry_run: bool,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct FaultInjected {
+    #[prost(uint64, tag = "1")]
+    pub id: u64,
+    /// Why the worker refuses the fault; empty if it has accepted it.
+    #[prost(string, tag = "2")]
+    pub refusal: ::prost::alloc::string::String,
+}
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct Start {
     #[prost(uint64, tag = "1")]
@@ -1403,6 +1456,46 @@ impl TransactionLoss {
             "TRANSACTION_LOSS_NONE" => Some(Self::None),
             "TRANSACTION_LOSS_WHOLE" => Some(Self::Whole),
             "TRANSACTION_LOSS_PARTIAL" => Some(Self::Partial),
+            _ => None,
+        }
+    }
+}
+/// `SelfFault` of common/runtime. A worker refuses a kind that it does not know.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, ::prost::Enumeration)]
+#[repr(i32)]
+pub enum WorkerFaultKind {
+    Unspecified = 0,
+    Exit = 1,
+    Silence = 2,
+    HoldSent = 3,
+    HoldReceived = 4,
+    /// The link to the sender.
+    CutLeader = 5,
+}
+impl WorkerFaultKind {
+    /// String value of the enum field names used in the ProtoBuf definition.
+    ///
+    /// The values are not transformed in any way and thus are considered stable
+    /// (if the ProtoBuf definition does not change) and safe for programmatic use.
+    pub fn as_str_name(&self) -> &'static str {
+        match self {
+            Self::Unspecified => "WORKER_FAULT_KIND_UNSPECIFIED",
+            Self::Exit => "WORKER_FAULT_KIND_EXIT",
+            Self::Silence => "WORKER_FAULT_KIND_SILENCE",
+            Self::HoldSent => "WORKER_FAULT_KIND_HOLD_SENT",
+            Self::HoldReceived => "WORKER_FAULT_KIND_HOLD_RECEIVED",
+            Self::CutLeader => "WORKER_FAULT_KIND_CUT_LEADER",
+        }
+    }
+    /// Creates an enum from field names used in the ProtoBuf definition.
+    pub fn from_str_name(value: &str) -> ::core::option::Option<Self> {
+        match value {
+            "WORKER_FAULT_KIND_UNSPECIFIED" => Some(Self::Unspecified),
+            "WORKER_FAULT_KIND_EXIT" => Some(Self::Exit),
+            "WORKER_FAULT_KIND_SILENCE" => Some(Self::Silence),
+            "WORKER_FAULT_KIND_HOLD_SENT" => Some(Self::HoldSent),
+            "WORKER_FAULT_KIND_HOLD_RECEIVED" => Some(Self::HoldReceived),
+            "WORKER_FAULT_KIND_CUT_LEADER" => Some(Self::CutLeader),
             _ => None,
         }
     }

@@ -11,7 +11,7 @@ use crate::snapshots::follow::CheckpointFollowers;
 use crate::snapshots::hot::HotFollowers;
 use crate::snapshots::write::SnapshotOwner;
 use crate::uploads::Uploads;
-use crate::{commits, functions, job_faults};
+use crate::{commits, faults, functions, job_faults, table_checks};
 use futures::FutureExt;
 use holdfast_common::{AttemptId, CheckpointId, layout};
 use holdfast_proto::control::worker_message::Body as WorkerBody;
@@ -177,7 +177,19 @@ impl Agent {
                 let fetch = functions::artifact_fetcher(&services.store, self.core.registration().cluster);
                 self.spawn(async move {
                     let answer = functions::describe(&services.runners, command, fetch).await;
-                    Ok(Some(AgentInput::Described(epoch, answer)))
+                    let reply = WorkerBody::FunctionDescribed(answer);
+                    Ok(Some(AgentInput::Reply(epoch, Box::new(reply))))
+                });
+            }
+            AgentEffect::CheckTables(epoch, command) => self.spawn(async move {
+                let reply = WorkerBody::TablesChecked(table_checks::check(&services, command).await);
+                Ok(Some(AgentInput::Reply(epoch, Box::new(reply))))
+            }),
+            AgentEffect::InjectFault(epoch, order) => {
+                let leader = services.leader.borrow().clone();
+                self.spawn(async move {
+                    let reply = WorkerBody::FaultInjected(faults::inject(order, leader).await);
+                    Ok(Some(AgentInput::Reply(epoch, Box::new(reply))))
                 });
             }
             AgentEffect::ReleaseAlignments => services.engine.release_alignments(),

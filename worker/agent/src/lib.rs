@@ -17,6 +17,7 @@ pub mod core;
 mod deploy;
 mod directories;
 mod discovery;
+mod faults;
 mod functions;
 mod health;
 pub mod inspect;
@@ -35,6 +36,7 @@ mod services;
 pub mod snapshots;
 mod source_pause;
 mod suspicions;
+mod table_checks;
 pub mod uploads;
 
 pub use open_cluster::is_cluster_upgrading;

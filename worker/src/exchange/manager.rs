@@ -10,6 +10,7 @@ use holdfast_common::limits::{
     CONNECT_DEADLINE, DEPLOY_DEADLINE, EXCHANGE_CONNECT_DEADLINE, EXCHANGE_CONNECT_RETRY, RPC_DEADLINE,
 };
 use holdfast_common::{AttemptId, Incarnation, JobId};
+use holdfast_runtime::faults::ConnectionPeer;
 use holdfast_runtime::security::Endpoint;
 use holdfast_runtime::{Listener, NetStream};
 use parking_lot::Mutex;
@@ -77,7 +78,7 @@ impl ConnectionManager {
             loop {
                 let refused =
                     |error: &std::io::Error| tracing::warn!(%error, "cannot accept a data connection");
-                let stream = listener.next(refused).await;
+                let stream = listener.next(refused).await.gated(ConnectionPeer::Accepted);
                 let Some(manager) = weak.upgrade() else { return };
                 manager
                     .runtime
@@ -330,7 +331,7 @@ async fn move_frames(connection: Arc<PeerConnection>, stream: NetStream, delays:
             let (reader, writer) = stream.into_split();
             connection.run(reader, writer, &delays).await
         }
-        NetStream::Tls(_) | NetStream::Simulated(_) => {
+        NetStream::Tls(_) | NetStream::Simulated(_) | NetStream::Gated(_) => {
             let (reader, writer) = tokio::io::split(stream);
             connection.run(reader, writer, &delays).await
         }

@@ -148,7 +148,7 @@ impl TlsContext {
 
     /// What the peer of an established connection may do by the present keys; `None` if it is no longer accepted.
     pub(crate) fn rights_of(&self, stream: &NetStream) -> Option<PeerRights> {
-        let NetStream::Tls(stream) = stream else {
+        let NetStream::Tls(stream) = stream.ungated() else {
             return self.accepts_plain_text().then_some(PeerRights::All);
         };
         let issued = self.loaded.lock().issued.clone();

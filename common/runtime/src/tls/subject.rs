@@ -27,7 +27,9 @@ impl NetStream {
     /// `None` without TLS, or if the peer was not asked for a certificate.
     #[must_use]
     pub fn peer_subject(&self) -> Option<String> {
-        let Self::Tls(stream) = self else { return None };
+        let Self::Tls(stream) = self.ungated() else {
+            return None;
+        };
         let certificate = Certificate::from_der(stream.get_ref().1.peer_certificates()?.first()?).ok()?;
         rfc_2253(&certificate.tbs_certificate.subject)
     }

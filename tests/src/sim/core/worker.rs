@@ -228,7 +228,11 @@ impl Simulation {
             AgentEffect::CheckTakeover(..) => self.step_agent(worker, AgentInput::Takeover(None)),
             AgentEffect::CacheCheckpoint(job, command) => self.command_standby(worker, job, *command),
             // They need no time to plan, allow no user code, and finish no probe.
-            AgentEffect::CachePlan(_) | AgentEffect::DescribeFunction(..) | AgentEffect::Probe(..) => {}
+            AgentEffect::CachePlan(_)
+            | AgentEffect::DescribeFunction(..)
+            | AgentEffect::CheckTables(..)
+            | AgentEffect::InjectFault(..)
+            | AgentEffect::Probe(..) => {}
             AgentEffect::Exit(exit) => self.exit(worker, &exit),
         }
     }

@@ -54,6 +54,8 @@ impl WorkerAttempts {
             }
             Body::CachePlan(m) => out.push(AgentEffect::CachePlan(m)),
             Body::DescribeFunction(m) => out.push(AgentEffect::DescribeFunction(self.fencing.epoch(), m)),
+            Body::CheckTables(m) => out.push(AgentEffect::CheckTables(self.fencing.epoch(), m)),
+            Body::InjectFault(m) => out.push(AgentEffect::InjectFault(self.fencing.epoch(), m)),
             // The engine ignores an attempt that has ended meanwhile.
             Body::Watermarks(m) => {
                 let key = self.accept(m.leader_epoch, &m.job_id, m.attempt)?;

@@ -247,6 +247,8 @@ fn topic_of(body: &Body) -> Option<(JobId, AttemptId, ResendKey)> {
         | Body::Cancelled(_)
         | Body::Leaving(_)
         | Body::FunctionDescribed(_)
+        | Body::TablesChecked(_)
+        | Body::FaultInjected(_)
         | Body::Watermarks(_) => return None,
     };
     Some((JobId::from_bytes(job).ok()?, AttemptId(attempt), topic))

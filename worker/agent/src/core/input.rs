@@ -6,8 +6,8 @@ use holdfast_common::{AttemptId, CheckpointId, ClusterId, JobId, LeaderEpoch};
 use holdfast_proto::control::coordinator_message::Body;
 use holdfast_proto::control::worker_message::Body as WorkerBody;
 use holdfast_proto::control::{
-    AttemptReport, CacheCheckpoint, CachePlan, Commit, CommitDone, CommitFailed, Deploy, DeployFailed,
-    DescribeFunction, FunctionDescribed, ProbeRequest, TaskState, Trigger, Welcome,
+    AttemptReport, CacheCheckpoint, CachePlan, CheckTables, Commit, CommitDone, CommitFailed, Deploy,
+    DeployFailed, DescribeFunction, InjectFault, ProbeRequest, TaskState, Trigger, Welcome,
 };
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -66,8 +66,8 @@ pub enum AgentInput {
     Cancelled(AttemptKey),
     /// The reply, without the fields that name the commit.
     Committed(InFlightCommit, Result<CommitDone, CommitFailed>),
-    /// The answer to `DescribeFunction`, which only the leader of this epoch understands.
-    Described(LeaderEpoch, FunctionDescribed),
+    /// The reply to `DescribeFunction`, `CheckTables` or `InjectFault`, which only the leader of this epoch understands.
+    Reply(LeaderEpoch, Box<WorkerBody>),
     /// The answer to `CheckTakeover`: its generation, if that has taken over.
     Takeover(Option<u32>),
 }
@@ -111,6 +111,10 @@ pub enum AgentEffect {
     CacheCheckpoint(JobId, Box<CacheCheckpoint>),
     CachePlan(CachePlan),
     DescribeFunction(LeaderEpoch, DescribeFunction),
+    /// Open a job's tables without writing anything, and answer with `Reply`.
+    CheckTables(LeaderEpoch, CheckTables),
+    /// Inject a drill's fault into this process, and answer with `Reply`.
+    InjectFault(LeaderEpoch, InjectFault),
     /// Tasks that wait for barriers decline their checkpoint, and read on.
     ReleaseAlignments,
     /// Look in snapshot storage for the marker of this generation of the cluster.

@@ -130,10 +130,10 @@ impl AgentCore {
             } => self.attempts.deployed(key, failure, needs_report, out),
             AgentInput::Cancelled(key) => out.push(attempts::cancelled(key)),
             AgentInput::Committed(commit, outcome) => self.attempts.committed(commit, outcome, out),
-            AgentInput::Described(epoch, answer) if epoch == self.attempts.fencing.epoch() => {
-                out.push(AgentEffect::send(WorkerBody::FunctionDescribed(answer)));
+            AgentInput::Reply(epoch, body) if epoch == self.attempts.fencing.epoch() => {
+                out.push(AgentEffect::Send(body));
             }
-            AgentInput::Described(..) => {}
+            AgentInput::Reply(..) => {}
             AgentInput::Takeover(successor) => self.takeover_checked(successor, out),
         }
         self.attempts.assert_consistent();
