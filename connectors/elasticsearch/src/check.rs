@@ -27,7 +27,7 @@ pub(super) async fn check(table: &ElasticsearchTable) -> CheckResult {
         (Err(error), _) if client.was_forbidden => {
             TableFinding::unchecked(format!("the login may not read: {error}"))
         }
-        (Err(error), _) => TableFinding::error(error.to_string()),
+        (Err(error), _) => TableFinding::error(format!("{table}: {error}")),
     };
     Ok(vec![finding])
 }

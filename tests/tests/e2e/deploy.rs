@@ -173,7 +173,10 @@ fn a_dry_run_lists_all_that_is_wrong_and_writes_nothing(cluster: &Cluster) -> Re
     )?;
     expect_findings(&found, &[("good ok", ""), ("fresh warning", "would create it")])?;
 
-    let own = cluster.dir().join("checkpoints").display().to_string();
+    // The cluster's snapshot storage is the one directory there.
+    let storage = std::fs::read_dir(cluster.dir().join("checkpoints"))?.next();
+    let own = storage.context("no snapshot storage")??.path();
+    let own = own.display().to_string();
     let script = format!(
         "{good} {fresh} {} {} {} {}
          CREATE TABLE topic (k STRING) WITH ('connector' = 'kafka', 'topic' = 't', 'format' = 'json',
