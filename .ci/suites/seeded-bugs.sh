@@ -25,6 +25,8 @@ drill_verdict() {
 # drill_finds BUG : a bug shows only if a kill comes at a suitable moment, so the drill gets up to three seeds.
 drill_finds() {
     local seed verdict
+    # The run without faults has the bug too. If that changed its rows, any cluster would be wrong.
+    HOLDFAST_BUG="$1" "$holdfast" test examples/delays.sql examples/tests/delays || return
     for seed in 1 2 3; do
         verdict=$(HOLDFAST_BUG="$1" drill_verdict --runs 3 --seed "$turn$seed")
         echo "seed $turn$seed: $verdict"

@@ -99,7 +99,7 @@ impl<'a> FaultSequence<'a> {
         // The first fault, too, meets a checkpoint that has state.
         let from_ms = self.jobs.now_ms() + RECOVERY_MS;
         self.wait_for("the first checkpoint", async |seen| {
-            self.recovered_ms(seen, from_ms)
+            self.recovered_ms(seen, from_ms, from_ms)
         })
         .await?;
         let faults = &self.options.plan.faults;
@@ -165,8 +165,8 @@ impl<'a> FaultSequence<'a> {
             self.cluster.check_health().await?;
             self.cluster.unblock_workers().await?;
             // A restart that only the healing brings about also belongs to this fault.
-            let settled_ms = self.recovered_ms(seen, healed_ms)?;
-            Ok((settled_ms, self.recovered_ms(seen, start_ms)?))
+            let settled_ms = self.recovered_ms(seen, healed_ms, healed_ms)?;
+            Ok((settled_ms, self.recovered_ms(seen, start_ms, healed_ms)?))
         };
         let ((settled_ms, recovered_ms), after) = self.wait_for(&awaited, is_over).await?;
         let commits = self.jobs.expected_commits_ms(&after);
@@ -197,15 +197,21 @@ impl<'a> FaultSequence<'a> {
         if matches!(planned.case, DrillCase::WorkerSilent | DrillCase::Machine)
             && !self.jobs.checkpoint_interval().is_zero()
         {
-            self.wait_for(awaited, async |seen| self.recovered_ms(seen, start_ms))
+            self.wait_for(awaited, async |seen| self.recovered_ms(seen, start_ms, start_ms))
                 .await?;
         }
         Ok(())
     }
 
-    /// When the jobs had caught up with their input after `from_ms`, and committed.
-    fn recovered_ms(&self, seen: &JobsObservation, from_ms: u64) -> Result<u64, NotSteady> {
+    /// When the jobs had caught up with their input and committed, after a disturbance from `from_ms` to `until_ms` or to the
+    /// last start of a task.
+    fn recovered_ms(&self, seen: &JobsObservation, from_ms: u64, until_ms: u64) -> Result<u64, NotSteady> {
         all_running(seen)?;
+        let starts = seen
+            .unfinished()
+            .flat_map(tasks)
+            .map(|task| self.jobs.of_unix_ms(task.start_time));
+        let disturbed_ms = from_ms..=starts.fold(until_ms, u64::max);
         let progress = self.read_progress()?;
         // A generator reports no progress. A job that has finished early leaves its table unread, and hides that of the others.
         let caught_up_ms = match progress.is_empty() || seen.unfinished().count() < seen.jobs.len() {
@@ -213,7 +219,7 @@ impl<'a> FaultSequence<'a> {
             false => self
                 .input
                 .borrow()
-                .caught_up_ms(&progress, from_ms, self.jobs.now_ms()),
+                .caught_up_ms(&progress, disturbed_ms, self.jobs.now_ms()),
         };
         self.jobs
             .committed_after(seen, caught_up_ms.ok_or(NotSteady::NotCaughtUp)?)

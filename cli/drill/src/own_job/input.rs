@@ -1,5 +1,7 @@
 //! How much of the input is released when, and when the readers were behind it. Shares are from 0 to 1. Pure.
 
+use std::ops::RangeInclusive;
+
 /// The share that is released at most before the last fault has recovered, if the input is spread over the plan.
 const SPREAD_SHARE_MAX: f64 = 0.95;
 /// The same at a chosen rate. Sources end at 1.
@@ -55,16 +57,29 @@ impl ReleasedInput {
             .is_some_and(|(_, share)| *share >= RATED_SHARE_MAX)
     }
 
-    /// When the readers caught up for the last time in `from_ms..=now_ms`: `from_ms` if they were never behind, and `None` if
-    /// they still are. `progress` has the share that they had read, by ascending time.
-    pub fn caught_up_ms(&self, progress: &[(u64, f64)], from_ms: u64, now_ms: u64) -> Option<u64> {
+    /// When the readers caught up after a disturbance: its start if they were never behind, and `None` if they still are, or if
+    /// it is too early to tell. A lag that begins after the disturbance has another cause, such as a busy machine, and does not
+    /// count. `progress` has the share that the readers had read, by ascending time.
+    pub fn caught_up_ms(
+        &self,
+        progress: &[(u64, f64)],
+        disturbed_ms: RangeInclusive<u64>,
+        now_ms: u64,
+    ) -> Option<u64> {
         let is_behind =
             |at_ms: u64, read: f64| read < share_at(&self.releases, at_ms.saturating_sub(READ_DELAY_MS));
-        if is_behind(now_ms, share_at(progress, now_ms)) {
+        let from_ms = *disturbed_ms.start();
+        let check_ms = disturbed_ms.end() + READ_DELAY_MS;
+        if now_ms < check_ms {
             return None;
         }
+        let (earlier, later) = progress.split_at(progress.partition_point(|(at_ms, _)| *at_ms <= check_ms));
+        if is_behind(check_ms, share_at(earlier, check_ms)) {
+            let caught_up = later.iter().find(|(at_ms, read)| !is_behind(*at_ms, *read));
+            return caught_up.map(|(at_ms, _)| *at_ms);
+        }
         // A share holds until the next entry, so the readers are furthest behind just before that.
-        let mut steps = progress
+        let mut steps = earlier
             .array_windows()
             .rev()
             .take_while(|[_, (next_ms, _)]| *next_ms > from_ms);
@@ -123,12 +138,19 @@ mod tests {
         let steady: Vec<(u64, f64)> = (0..=50)
             .map(|tick| (tick * 100, input.advance(tick * 100, 1)))
             .collect();
-        assert_eq!(input.caught_up_ms(&steady, 1000, 5000), Some(1000));
+        assert_eq!(input.caught_up_ms(&steady, 1000..=2000, 5000), Some(1000));
+        assert_eq!(input.caught_up_ms(&steady, 1000..=2000, 2100), None);
         let stalled = [&steady[..=10], &steady[30..]].concat();
-        assert_eq!(input.caught_up_ms(&stalled[..=10], 1000, 2500), None);
-        assert_eq!(input.caught_up_ms(&stalled, 1000, 5000), Some(3000));
-        assert_eq!(input.caught_up_ms(&stalled, 3500, 5000), Some(3500));
+        assert_eq!(input.caught_up_ms(&stalled[..=10], 1000..=2000, 2500), None);
+        assert_eq!(input.caught_up_ms(&stalled, 1000..=2000, 5000), Some(3000));
+        assert_eq!(input.caught_up_ms(&stalled, 1000..=4000, 5000), Some(3000));
+        assert_eq!(
+            input.caught_up_ms(&stalled, 200..=600, 5000),
+            Some(200),
+            "the stall came later"
+        );
+        assert_eq!(input.caught_up_ms(&stalled, 3500..=3500, 5000), Some(3500));
         let restored = [&steady[..=20], &[(2050, 0.1), (2150, 0.15)], &steady[22..]].concat();
-        assert_eq!(input.caught_up_ms(&restored, 2000, 5000), Some(2200));
+        assert_eq!(input.caught_up_ms(&restored, 2000..=2050, 5000), Some(2200));
     }
 }
