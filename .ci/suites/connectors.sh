@@ -51,7 +51,8 @@ on_servers() {
     export HOLDFAST_KAFKA KAFKA_STORES
     step "connectors: Kafka's client" run_tests broker --ignored
     step "connectors: Kafka's transactions" run_tests holdfast_kafka --ignored tests::broker
-    step "connectors: end to end" e2e_in_turns "$1" cdc_readers iceberg jdbc kafka opensearch:: prometheus:: redis:: s3_ sql_gateway::
+    step "connectors: end to end" e2e_in_turns "$1" cdc_readers deploy_checks:: iceberg jdbc kafka opensearch:: prometheus:: \
+        redis:: s3_ sql_gateway::
 }
 
 # administer OPTION... : the fault harness's administrator on all four servers, two at a time.
