@@ -27,7 +27,10 @@ pub fn directions(
 ) -> Option<(String, Vec<(LinkEnd, LinkEnd)>)> {
     let leader = &ends.leader;
     let coordinators = [std::slice::from_ref(leader), &ends.followers].concat();
-    let data_ports = [WORKERS.to_owned()];
+    let all_pairs = |group: &[LinkEnd]| {
+        let pairs = one_way(group, group).into_iter();
+        pairs.filter(|(from, to)| from != to).collect()
+    };
     let all_but = |left_out: &[LinkEnd]| {
         let everyone = coordinators.iter().chain(&ends.workers).cloned();
         let everyone = everyone.chain([CLIENT.to_owned(), WORKERS.to_owned()]);
@@ -44,11 +47,10 @@ pub fn directions(
             let what = format!("{coordinator} ({role}) and {worker}");
             (what, split(&minority, &all_but(&minority)))
         }
-        DrillCase::PartitionMajority => {
-            let pairs = one_way(&coordinators, &coordinators).into_iter();
-            let blocked = pairs.filter(|(from, to)| from != to).collect();
-            ("the links between all coordinators".to_owned(), blocked)
-        }
+        DrillCase::PartitionMajority => (
+            "the links between all coordinators".to_owned(),
+            all_pairs(&coordinators),
+        ),
         DrillCase::PartitionBridge => {
             let middle = pick(&ends.followers, victim)?;
             let position = coordinators.iter().position(|end| end == middle)?;
@@ -61,8 +63,7 @@ pub fn directions(
                 false => (pick(&ends.busy_workers, victim / 4)?, ""),
             };
             let alone = [end.clone()];
-            // The relay before a data port does not know which worker has connected, so data links stay open.
-            let others = all_but(&[end.clone(), WORKERS.to_owned()]);
+            let others = all_but(&alone);
             match victim.is_multiple_of(2) {
                 true => (format!("the messages from {end}{role}"), one_way(&alone, &others)),
                 false => (format!("the messages to {end}{role}"), one_way(&others, &alone)),
@@ -70,7 +71,7 @@ pub fn directions(
         }
         DrillCase::PartitionWorkers => (
             "the links between all workers".to_owned(),
-            split(&data_ports, &ends.workers),
+            all_pairs(&[&ends.workers[..], &[WORKERS.to_owned()]].concat()),
         ),
         _ => return None,
     })
@@ -100,10 +101,10 @@ mod tests {
     #[test]
     fn a_minority_keeps_its_own_link_and_so_do_the_others() {
         let with_leader = blocked(DrillCase::PartitionMinority, 0);
-        for cut in ["c2>c1", "c3>c2", "w1>c1", "w2>c2", "client>c2", "workers>w1"] {
+        for cut in ["c2>c1", "c3>c2", "w1>c1", "w2>c2", "client>c2", "w1>w2", "w3>w1"] {
             assert!(with_leader.contains(cut), "{cut}");
         }
-        for open in ["c2>w1", "w1>c2", "c1>c3", "w2>c1", "workers>w3"] {
+        for open in ["c2>w1", "w1>c2", "c1>c3", "w2>c1", "w2>w3"] {
             assert!(!with_leader.contains(open), "{open}");
         }
         assert!(!blocked(DrillCase::PartitionMinority, 1).contains("c2>c3"));

@@ -3,14 +3,16 @@
 
 use crate::files::ClusterLayout;
 use crate::layout::{self, LayoutOptions, ProcessSpec};
-use crate::links::{self, RelayNetwork, RelayServer};
+use crate::links::{self, ClientIdentifier, LinkEnd, RelayNetwork, RelayServer};
 use crate::lock::DirectoryLock;
 use crate::ports::{PortLocks, RPC_FIRST};
 use crate::supervisor::SupervisorHandle;
-use crate::{Console, IoContext, Result, health};
+use crate::{Console, IoContext, Result, health, pids};
 use holdfast_common::config::{Configuration, options};
+use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 use std::process::Stdio;
+use std::sync::Arc;
 use tokio::sync::watch;
 
 /// A cluster that is laid out and holds its ports, but does not run yet.
@@ -127,10 +129,21 @@ impl PreparedCluster {
             .filter(|spec| spec.entry.role == "worker")
             .collect();
         let ports = self.port_locks.pick(RPC_FIRST, workers.len())?;
+        let ends: BTreeMap<PathBuf, LinkEnd> = workers
+            .iter()
+            .map(|worker| (worker.config_file.clone(), links::link_end(&worker.entry)))
+            .collect();
+        let identify: ClientIdentifier =
+            Arc::new(move |client, server| ends.get(&pids::config_of_client(client, server)?).cloned());
         for (worker, port) in workers.into_iter().zip(ports) {
             let end = links::link_end(&worker.entry);
             let relay = net
-                .link(links::WORKERS, &end, format!("127.0.0.1:{port}"))
+                .shared_link(
+                    links::WORKERS,
+                    Arc::clone(&identify),
+                    &end,
+                    format!("127.0.0.1:{port}"),
+                )
                 .await?;
             let relay_port = relay.rsplit(':').next().unwrap_or_default();
             worker.config.set(options::TM_DATA_PORT.info.key, relay_port)?;

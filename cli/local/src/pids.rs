@@ -1,11 +1,13 @@
 //! Other processes: whether one is still the same, and signals to it.
 
 use crate::files::ProcessIdentity;
+use holdfast_runtime::{socket_holders, socket_table};
 use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
 use std::ffi::OsStr;
+use std::net::SocketAddr;
 use std::os::unix::ffi::OsStrExt;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
 /// How often a process that is not our child is checked for its exit.
@@ -67,11 +69,27 @@ pub fn configured_in(dir: &Path) -> Vec<(String, ProcessIdentity)> {
 
 /// The role in a command line from `/proc`, if its configuration file is in `dir`.
 fn role_of(line: &[u8], dir: &Path) -> Option<String> {
+    let (role, file) = role_and_config(line)?;
+    (file.parent() == Some(dir)).then(|| role.to_owned())
+}
+
+fn role_and_config(line: &[u8]) -> Option<(&str, &Path)> {
     let mut words = line.split(|byte| *byte == 0).skip(1);
     let role = std::str::from_utf8(words.next()?).ok()?;
     let (flag, file) = (words.next()?, words.next()?);
-    let ours = flag == b"--config" && Path::new(OsStr::from_bytes(file)).parent() == Some(dir);
-    (ours && matches!(role, "coordinator" | "worker")).then(|| role.to_owned())
+    let is_server = flag == b"--config" && matches!(role, "coordinator" | "worker");
+    is_server.then(|| (role, Path::new(OsStr::from_bytes(file))))
+}
+
+/// The configuration file of the coordinator or worker that has connected from `client` to `server`. `None` for another
+/// program, and on a system without `/proc`.
+#[must_use]
+pub fn config_of_client(client: SocketAddr, server: SocketAddr) -> Option<PathBuf> {
+    let socket = socket_table::find(client, server)?;
+    socket_holders::holders(socket.inode).into_iter().find_map(|pid| {
+        let line = std::fs::read(format!("/proc/{pid}/cmdline")).ok()?;
+        Some(role_and_config(&line)?.1.to_owned())
+    })
 }
 
 /// Whether this very process still runs.

@@ -27,6 +27,7 @@ pub mod outages;
 pub mod resolver;
 pub mod security;
 pub mod servers;
+pub mod socket_holders;
 pub mod socket_table;
 pub mod tls;
 

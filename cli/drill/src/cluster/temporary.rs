@@ -37,7 +37,10 @@ impl RelayedLinks {
     #[must_use]
     pub fn of(case: DrillCase) -> Self {
         match case {
-            DrillCase::PartitionMinority | DrillCase::PartitionWorkers | DrillCase::SlowNetwork => Self::All,
+            DrillCase::PartitionMinority
+            | DrillCase::PartitionOneWay
+            | DrillCase::PartitionWorkers
+            | DrillCase::SlowNetwork => Self::All,
             _ if cases::needs_relays(case) => Self::Coordinators,
             _ => Self::None,
         }

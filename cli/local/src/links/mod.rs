@@ -5,7 +5,7 @@ mod relay;
 pub mod shapes;
 
 pub use control::{RelayClient, RelayServer, serve};
-pub use relay::RelayNetwork;
+pub use relay::{ClientIdentifier, RelayNetwork};
 
 use crate::Result;
 use crate::files::ProcessEntry;
@@ -18,7 +18,7 @@ pub type LinkEnd = String;
 
 /// The end of a link that stands for all clients.
 pub const CLIENT: &str = "client";
-/// The end of a link that stands for all workers, as they connect to one's data port.
+/// The end of a link to a data port if the system does not tell which worker has connected.
 pub const WORKERS: &str = "workers";
 
 /// A process's name among links.

@@ -6,14 +6,14 @@ use super::{LinkCut, LinkEnd};
 use crate::{IoContext, Result};
 use holdfast_runtime::security::local_users;
 use std::collections::BTreeMap;
-use std::net::Ipv4Addr;
+use std::net::{Ipv4Addr, SocketAddr};
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::tcp::{OwnedReadHalf, OwnedWriteHalf};
 use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::{mpsc, watch};
-use tokio::task::JoinSet;
+use tokio::task::{JoinSet, spawn_blocking};
 use tokio::time::{Instant, sleep, sleep_until};
 
 const BUFFER_BYTES: usize = 64 << 10;
@@ -22,6 +22,9 @@ const DELAYED_READS_MAX: usize = 1024;
 
 /// The sender and the receiver of bytes.
 type LinkDirection = (LinkEnd, LinkEnd);
+
+/// Names the process that has connected from the first address to the second.
+pub type ClientIdentifier = Arc<dyn Fn(SocketAddr, SocketAddr) -> Option<LinkEnd> + Send + Sync>;
 
 /// The faults of all links. They are one value, so that a partition begins on all its links at once.
 #[derive(Default)]
@@ -79,6 +82,31 @@ impl RelayNetwork {
     /// # Errors
     /// If no port can be bound.
     pub async fn link(&mut self, from: &str, to: &str, target: String) -> Result<String> {
+        self.open(from, None, to, target).await
+    }
+
+    /// Opens a relay that several processes connect to. `identify` names the one of each connection, and may block. `from`
+    /// stands for those that it does not know.
+    ///
+    /// # Errors
+    /// If no port can be bound.
+    pub async fn shared_link(
+        &mut self,
+        from: &str,
+        identify: ClientIdentifier,
+        to: &str,
+        target: String,
+    ) -> Result<String> {
+        self.open(from, Some(identify), to, target).await
+    }
+
+    async fn open(
+        &mut self,
+        from: &str,
+        identify: Option<ClientIdentifier>,
+        to: &str,
+        target: String,
+    ) -> Result<String> {
         let listener = TcpListener::bind((Ipv4Addr::LOCALHOST, 0))
             .await
             .io_context(|| format!("failed to open a relay from {from} to {to}"))?;
@@ -86,12 +114,12 @@ impl RelayNetwork {
             .local_addr()
             .io_context(|| "failed to read a relay's address")?
             .to_string();
-        let gates = [(from, to), (to, from)].map(|(sender, receiver)| RelayGate {
-            direction: (sender.to_owned(), receiver.to_owned()),
+        let there = RelayGate {
+            direction: (from.to_owned(), to.to_owned()),
             rules: self.rules.subscribe(),
             held: Arc::clone(&self.held),
-        });
-        self.tasks.spawn(serve(listener, target, gates));
+        };
+        self.tasks.spawn(serve(listener, identify, target, there));
         self.addresses
             .insert((from.to_owned(), to.to_owned()), address.clone());
         Ok(address)
@@ -149,7 +177,7 @@ impl RelayNetwork {
     }
 }
 
-async fn serve(listener: TcpListener, target: String, gates: [RelayGate; 2]) {
+async fn serve(listener: TcpListener, identify: Option<ClientIdentifier>, target: String, there: RelayGate) {
     let mut connections = JoinSet::new();
     loop {
         let Ok((near, _)) = listener.accept().await else {
@@ -161,16 +189,30 @@ async fn serve(listener: TcpListener, target: String, gates: [RelayGate; 2]) {
         if !local_users::admits(&near) {
             continue;
         }
-        connections.spawn(relay_connection(near, target.clone(), gates.clone()));
+        connections.spawn(relay_connection(
+            near,
+            identify.clone(),
+            target.clone(),
+            there.clone(),
+        ));
         while connections.try_join_next().is_some() {}
     }
 }
 
 async fn relay_connection(
     near: TcpStream,
+    identify: Option<ClientIdentifier>,
     target: String,
-    [mut there, mut back]: [RelayGate; 2],
+    mut there: RelayGate,
 ) -> std::io::Result<()> {
+    if let Some(identify) = identify {
+        let (client, server) = (near.peer_addr()?, near.local_addr()?);
+        if let Some(end) = spawn_blocking(move || identify(client, server)).await? {
+            there.direction.0 = end;
+        }
+    }
+    let mut back = there.clone();
+    std::mem::swap(&mut back.direction.0, &mut back.direction.1);
     // TCP's handshake, which the listener has answered at once. A cut link answers nothing, not even a refusal.
     let handshake = there.pass().await? + back.pass().await?;
     if !handshake.is_zero() {
@@ -282,6 +324,28 @@ mod tests {
         net.unblock(2);
         assert_eq!(near.read_u8().await.unwrap(), b'b');
         target.accept().await.unwrap();
+    }
+
+    #[tokio::test]
+    async fn a_shared_relay_holds_only_the_client_that_a_block_names() {
+        let target = TcpListener::bind("127.0.0.1:0").await.unwrap();
+        let mut net = RelayNetwork::default();
+        let to = target.local_addr().unwrap().to_string();
+        let names = Mutex::new(vec!["w3", "w2"]);
+        let identify = Arc::new(move |_, _| names.lock().unwrap().pop().map(str::to_owned));
+        let address = net.shared_link("workers", identify, "w1", to).await.unwrap();
+        let to_w2 = [("w1".to_owned(), "w2".to_owned())];
+        net.block(1, &to_w2);
+        let mut w2 = TcpStream::connect(&address).await.unwrap();
+        w2.write_all(b"2").await.unwrap();
+        while net.held(&to_w2) == 0 {
+            tokio::task::yield_now().await;
+        }
+        let mut w3 = TcpStream::connect(&address).await.unwrap();
+        w3.write_all(b"3").await.unwrap();
+        assert_eq!(target.accept().await.unwrap().0.read_u8().await.unwrap(), b'3');
+        net.unblock(1);
+        assert_eq!(target.accept().await.unwrap().0.read_u8().await.unwrap(), b'2');
     }
 
     #[tokio::test]

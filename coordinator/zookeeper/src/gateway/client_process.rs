@@ -5,10 +5,9 @@
 //! then. Without it the session waits for its timeout.
 
 use super::session_end::EarlySessionEnd;
-use super::socket_holders;
 use crate::server::ConnectionId;
 use crate::shared::SharedServer;
-use holdfast_runtime::socket_table;
+use holdfast_runtime::{socket_holders, socket_table};
 use std::net::SocketAddr;
 use std::os::fd::OwnedFd;
 use std::sync::Once;

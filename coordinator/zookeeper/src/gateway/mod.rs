@@ -4,7 +4,6 @@
 pub(crate) mod client_process;
 mod coordinators;
 pub(crate) mod session_end;
-mod socket_holders;
 
 use crate::ZooKeeperError;
 use crate::port::ClientPorts;

@@ -3,13 +3,16 @@
 use std::path::PathBuf;
 
 /// The processes that have the socket open, of those whose descriptors this process may read.
-pub(super) fn holders(inode: u64) -> Vec<i32> {
+#[must_use]
+pub fn holders(inode: u64) -> Vec<i32> {
     let entries = std::fs::read_dir("/proc").into_iter().flatten().flatten();
     let pids = entries.filter_map(|entry| entry.file_name().to_str()?.parse().ok());
     pids.filter(|pid| holds(*pid, inode)).collect()
 }
 
-pub(super) fn holds(pid: i32, inode: u64) -> bool {
+/// Whether a process has the socket open.
+#[must_use]
+pub fn holds(pid: i32, inode: u64) -> bool {
     let socket = PathBuf::from(format!("socket:[{inode}]"));
     let mut descriptors = std::fs::read_dir(format!("/proc/{pid}/fd"))
         .into_iter()
@@ -19,7 +22,8 @@ pub(super) fn holds(pid: i32, inode: u64) -> bool {
 }
 
 /// Whether the numbers in `/proc` are those of this process's PID namespace. Otherwise they would name other processes.
-pub(super) fn is_own_pid_namespace() -> bool {
+#[must_use]
+pub fn is_own_pid_namespace() -> bool {
     std::fs::read_link("/proc/self")
         .is_ok_and(|own| own.as_os_str() == std::process::id().to_string().as_str())
 }
