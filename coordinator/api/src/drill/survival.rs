@@ -140,10 +140,20 @@ fn check_workers(
     let state = cluster_snapshot.state;
     let is_lost = |name: &str| lost.iter().any(|worker| worker.resource_id == name);
     let is_usable = |name: &str| !is_lost(name) && !state.blocks.contains_key(name);
-    let needed = lost
+    let used: u32 = lost
         .iter()
         .map(|worker| worker.slots.saturating_sub(worker.free_slots))
         .sum();
+    // A reactive job takes all slots, and scales down to its lower bound instead of waiting for others.
+    let dispensable = |job: &Job| {
+        let slots = || job.attempt.iter().flat_map(|attempt| &attempt.assignment);
+        let on_victims = slots().filter(|slot| is_lost(&slot.resource_id)).count() as u32;
+        let above = |lower: u32| (slots().count() as u32).saturating_sub(lower);
+        job.parallelism_bounds()
+            .map_or(0, |bounds| on_victims.min(above(bounds.lower)))
+    };
+    let active = || state.jobs.values().filter(|job| !job.status.is_terminal());
+    let needed = used.saturating_sub(active().map(|job| dispensable(job)).sum());
     let free = attached(view)
         .filter(|worker| is_usable(&worker.resource_id))
         .map(|worker| worker.free_slots)
@@ -151,7 +161,7 @@ fn check_workers(
     if needed > free {
         return Err(FaultRefusal::Slots { needed, free });
     }
-    for job in state.jobs.values().filter(|job| !job.status.is_terminal()) {
+    for job in active() {
         let mut slots = job.attempt.iter().flat_map(|attempt| &attempt.assignment);
         if slots.any(|slot| is_lost(&slot.resource_id))
             && let Some(reason) = why_no_restart(job, cluster_snapshot.now_ms)
@@ -334,6 +344,23 @@ mod tests {
         assert_eq!(
             decide(&[(worker("typo"), Exit)], |_, _| {}),
             Err(FaultRefusal::Absent(worker("typo")))
+        );
+    }
+
+    #[test]
+    fn a_reactive_job_needs_only_the_slots_of_its_lower_bound() {
+        let with_free_slots = |free| {
+            decide(&[(worker("worker-1"), Silence)], |view, state| {
+                view.workers[1].free_slots = free;
+                let job = Arc::make_mut(state.jobs.values_mut().next().unwrap());
+                job.settings
+                    .insert("scheduler-mode".to_owned(), "reactive".to_owned());
+            })
+        };
+        assert_eq!(with_free_slots(1), Ok(()));
+        assert_eq!(
+            with_free_slots(0),
+            Err(FaultRefusal::Slots { needed: 1, free: 0 })
         );
     }
 
