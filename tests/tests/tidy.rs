@@ -36,6 +36,8 @@ const FORBIDDEN: &[Forbidden] = &[
         calls: &["thread::spawn", "thread::Builder"],
         allowed_in: &[
             "cli/local/src/probe.rs",
+            // A task of a drill has no runtime, and no simulator runs it.
+            "connectors/fixtures/src/waiting.rs",
             "worker/src/engine/",
             "worker/src/exchange/",
             "worker/src/state/",

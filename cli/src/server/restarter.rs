@@ -2,11 +2,33 @@
 
 use holdfast_common::config::{ConfigError, Configuration, kubernetes, options, yarn};
 use holdfast_local::supervisor::RESTARTER_VARIABLE;
+use holdfast_runtime::faults::{self, RestartCheck};
+use nix::sys::signal::{Signal, kill};
+use nix::unistd::getpid;
 use std::os::unix::process::parent_id;
 use std::process::{Command, Stdio};
 
 /// The values of systemd's `Restart=` that cover a process killed by a signal.
 const RESTARTS_AFTER_KILL: [&str; 4] = ["always", "on-failure", "on-abnormal", "on-abort"];
+/// The exit code that a shell reports for SIGKILL.
+const KILLED: i32 = 137;
+
+#[derive(Debug, thiserror::Error)]
+#[error("{0}; if something else restarts it, set '{key}: true'", key = options::DRILL_ASSUME_RESTART.info.key)]
+struct UnknownRestarter(SupervisorGap);
+
+/// Why no known supervisor would restart this process.
+#[derive(Debug, thiserror::Error)]
+enum SupervisorGap {
+    #[error("it does not run under Holdfast's supervisor with restarts, systemd, Kubernetes or YARN")]
+    Unsupervised,
+    #[error("failed to ask systemctl about {0}: {1}")]
+    Systemctl(String, std::io::Error),
+    #[error("systemd does not list it as the main process of {0}")]
+    NotMainProcess(String),
+    #[error("{unit} has Restart={policy}")]
+    Policy { unit: String, policy: String },
+}
 
 /// Lets this process inject the faults of drills, if its settings allow that.
 pub(super) fn allow_drills(config: &Configuration) -> Result<(), ConfigError> {
@@ -23,33 +45,32 @@ pub(super) fn allow_drills(config: &Configuration) -> Result<(), ConfigError> {
     let is_certain = config.get(&options::DRILL_ASSUME_RESTART)?
         || (kubernetes::applies(config) && is_set("KUBERNETES_SERVICE_HOST") && is_containers_command)
         || (yarn::applies(config) && is_set("CONTAINER_ID"));
-    holdfast_runtime::faults::enable(Box::new(move || match is_certain {
+    let check_restart: RestartCheck = Box::new(move || match is_certain {
         true => Ok(()),
-        false => ask_supervisors().map_err(|reason| {
-            let key = options::DRILL_ASSUME_RESTART.info.key;
-            format!("{reason}; if something else restarts it, set '{key}: true'")
-        }),
-    }));
+        false => Ok(ask_supervisors().map_err(UnknownRestarter)?),
+    });
+    faults::enable(check_restart, exit_as_killed);
     Ok(())
 }
 
+fn exit_as_killed() {
+    let _ = kill(getpid(), Signal::SIGKILL);
+    // The first process of a container ignores its own SIGKILL.
+    std::process::exit(KILLED);
+}
+
 /// Asked before each exit: a supervisor may have died since the start, and a unit may have been edited.
-fn ask_supervisors() -> Result<(), String> {
+fn ask_supervisors() -> Result<(), SupervisorGap> {
     if std::env::var(RESTARTER_VARIABLE).is_ok_and(|pid| pid == parent_id().to_string()) {
         return Ok(());
     }
     let cgroups = std::fs::read_to_string("/proc/self/cgroup").unwrap_or_default();
-    let Some((manager, unit)) = systemd_unit(&cgroups) else {
-        return Err(
-            "it does not run under Holdfast's supervisor with restarts, systemd, Kubernetes or YARN"
-                .to_owned(),
-        );
-    };
+    let (manager, unit) = systemd_unit(&cgroups).ok_or(SupervisorGap::Unsupervised)?;
     let shown = Command::new("systemctl")
         .args([manager, "show", "--property=MainPID,Restart", "--", unit])
         .stdin(Stdio::null())
         .output()
-        .map_err(|error| format!("failed to ask systemctl about {unit}: {error}"))?;
+        .map_err(|error| SupervisorGap::Systemctl(unit.to_owned(), error))?;
     check_unit(unit, &String::from_utf8_lossy(&shown.stdout), std::process::id())
 }
 
@@ -67,7 +88,7 @@ fn systemd_unit(cgroups: &str) -> Option<(&'static str, &str)> {
 }
 
 /// `shown` has the unit's properties, as `systemctl show` prints them.
-fn check_unit(unit: &str, shown: &str, pid: u32) -> Result<(), String> {
+fn check_unit(unit: &str, shown: &str, pid: u32) -> Result<(), SupervisorGap> {
     let property = |prefix| {
         shown
             .lines()
@@ -75,11 +96,14 @@ fn check_unit(unit: &str, shown: &str, pid: u32) -> Result<(), String> {
             .unwrap_or_default()
     };
     if property("MainPID=") != pid.to_string() {
-        return Err(format!("systemd does not list it as the main process of {unit}"));
+        return Err(SupervisorGap::NotMainProcess(unit.to_owned()));
     }
     match property("Restart=") {
         policy if RESTARTS_AFTER_KILL.contains(&policy) => Ok(()),
-        policy => Err(format!("{unit} has Restart={policy}")),
+        policy => Err(SupervisorGap::Policy {
+            unit: unit.to_owned(),
+            policy: policy.to_owned(),
+        }),
     }
 }
 

@@ -1,7 +1,8 @@
 //! The network of a run without root: applies the switch's rules to a [`RelayNetwork`], in which every process reaches every
 //! coordinator through a relay of its own.
 //!
-//! A relay carries a stream, not packets. It holds what a rule drops, and ignores other rules. Rows between workers pass no relay.
+//! A relay carries a stream, not packets. It holds what a rule drops, and ignores other rules.
+//! Rows between workers pass no relay.
 
 use super::links::Rule;
 use super::{NodeAddresses, Role};

@@ -97,7 +97,7 @@ mod tests {
             (SelfFault::HoldReceived, false, true),
             (SelfFault::Cut(vec!["other:1".to_owned()]), false, false),
         ] {
-            let injector = FaultInjector::new(Box::new(|| Ok(())));
+            let injector = FaultInjector::new(Box::new(|| Ok(())), || {});
             let (near, mut far) = tokio::io::duplex(16);
             let near = NetStream::Simulated(SimulatedStream(Box::new(near)));
             let gated = GatedStream::new(near, ConnectionPeer::Accepted, Arc::clone(&injector));

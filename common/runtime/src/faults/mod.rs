@@ -14,6 +14,7 @@ use crate::NetStream;
 use holdfast_common::config::options::DRILL_ENABLED;
 use holdfast_common::markers::AUDIT_TARGET;
 use parking_lot::RwLock;
+use std::error::Error;
 use std::ops::Range;
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
@@ -23,8 +24,6 @@ use tokio::time::Instant;
 pub const START_DELAY: Duration = Duration::from_millis(250);
 /// The longest fault: longer than Flink's heartbeat timeout of 50 s, which a cluster may have kept.
 pub const DURATION_MAX: Duration = Duration::from_mins(2);
-/// The exit code that a shell reports for SIGKILL.
-const KILLED: i32 = 137;
 
 static INJECTOR: OnceLock<Arc<FaultInjector>> = OnceLock::new();
 
@@ -90,19 +89,21 @@ pub enum SelfFaultRefusal {
 }
 
 /// Finds out whether something would restart this process, and otherwise says why not. It may block.
-pub type RestartCheck = Box<dyn Fn() -> Result<(), String> + Send + Sync>;
+pub type RestartCheck = Box<dyn Fn() -> Result<(), Box<dyn Error + Send + Sync>> + Send + Sync>;
 
 struct FaultInjector {
     /// The last fault, which may have ended.
     last: RwLock<Option<(SelfFault, Range<Instant>)>>,
     check_restart: RestartCheck,
+    exit: fn(),
 }
 
 impl FaultInjector {
-    fn new(check_restart: RestartCheck) -> Arc<Self> {
+    fn new(check_restart: RestartCheck, exit: fn()) -> Arc<Self> {
         Arc::new(Self {
             last: RwLock::default(),
             check_restart,
+            exit,
         })
     }
 
@@ -129,9 +130,9 @@ impl FaultInjector {
     }
 }
 
-/// Allows faults in this process. The caller does so before the first connection.
-pub fn enable(check_restart: RestartCheck) {
-    INJECTOR.get_or_init(|| FaultInjector::new(check_restart));
+/// Allows faults in this process, which `exit` ends. The caller does so before the first connection.
+pub fn enable(check_restart: RestartCheck, exit: fn()) {
+    INJECTOR.get_or_init(|| FaultInjector::new(check_restart, exit));
 }
 
 /// Begins a fault after [`START_DELAY`]. A dry run only checks that the fault would be accepted.
@@ -142,8 +143,8 @@ pub async fn inject(fault: SelfFault, duration: Duration, is_dry_run: bool) -> R
     let injector = INJECTOR.get().ok_or(SelfFaultRefusal::Disabled)?;
     if fault == SelfFault::Exit {
         let checked = tokio::task::spawn_blocking(move || (injector.check_restart)()).await;
-        let checked = checked.unwrap_or_else(|error| Err(error.to_string()));
-        checked.map_err(SelfFaultRefusal::NoRestart)?;
+        let checked = checked.unwrap_or_else(|error| Err(error.into()));
+        checked.map_err(|reason| SelfFaultRefusal::NoRestart(reason.to_string()))?;
     }
     injector.admit(&fault, duration, is_dry_run)?;
     if is_dry_run {
@@ -151,11 +152,9 @@ pub async fn inject(fault: SelfFault, duration: Duration, is_dry_run: bool) -> R
     }
     tracing::warn!(target: AUDIT_TARGET, action = "drill", ?fault, ?duration, "injecting a drill's fault into this process");
     if fault == SelfFault::Exit {
-        tokio::spawn(async {
+        tokio::spawn(async move {
             tokio::time::sleep(START_DELAY).await;
-            // The first process of a container ignores its own SIGKILL.
-            let _ = nix::sys::signal::kill(nix::unistd::getpid(), nix::sys::signal::Signal::SIGKILL);
-            std::process::exit(KILLED);
+            (injector.exit)();
         });
     }
     Ok(())
@@ -223,7 +222,7 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn faults_are_bounded_and_do_not_overlap() {
-        let injector = FaultInjector::new(Box::new(|| Ok(())));
+        let injector = FaultInjector::new(Box::new(|| Ok(())), || {});
         let admit = |duration, is_dry_run| injector.admit(&SelfFault::Silence, duration, is_dry_run);
         assert_eq!(admit(DURATION_MAX * 2, false), Err(SelfFaultRefusal::TooLong));
         assert_eq!(admit(DURATION_MAX, true), Ok(()));
