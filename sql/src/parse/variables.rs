@@ -203,6 +203,21 @@ fn quoted(value: &str, quote: char) -> String {
     format!("{quote}{}{quote}", escaped(value, quote))
 }
 
+/// Whether the innermost open parenthesis is that of a function with FROM between its arguments.
+fn is_in_function_with_from(before: &[TokenWithSpan]) -> bool {
+    let mut tokens = significant(before).rev();
+    let mut depth = 0;
+    let function = tokens
+        .find(|token| {
+            depth += i32::from(**token == Token::RParen) - i32::from(**token == Token::LParen);
+            depth < 0
+        })
+        .and_then(|_| tokens.next());
+    ["EXTRACT", "OVERLAY", "SUBSTRING", "TRIM"]
+        .iter()
+        .any(|name| is_keyword(function, name))
+}
+
 /// The token that a value becomes where its reference stands alone, at `index` of a statement.
 fn lone_token(statement: &[TokenWithSpan], index: usize, value: &str) -> String {
     let mut before = significant(&statement[..index]).rev();
@@ -214,8 +229,9 @@ fn lone_token(statement: &[TokenWithSpan], index: usize, value: &str) -> String 
         || ["true", "false"]
             .iter()
             .any(|word| value.eq_ignore_ascii_case(word));
-    let is_name =
-        BEFORE_NAMES.iter().any(|word| is_keyword(previous, word)) && !is_keyword(earlier, "DISTINCT");
+    let is_name = BEFORE_NAMES.iter().any(|word| is_keyword(previous, word))
+        && !is_keyword(earlier, "DISTINCT")
+        && !is_in_function_with_from(&statement[..index]);
     if is_qualified || (is_name && !is_literal) {
         quoted(value, '`')
     } else if is_literal && !is_option && !is_keyword(previous, "INTERVAL") {

@@ -24,6 +24,8 @@ fn a_value_takes_the_form_of_its_place() {
         ("SET 'k' = ${var:v};", "2", "SET 'k' = '2';"),
         ("FROM ${var:v} JOIN t_${var:v}", "x y", "FROM `x y` JOIN `t_x y`"),
         ("${var:v}.t, d.${var:v}", "1", "`1`.t, d.`1`"),
+        ("TRIM(f(a) FROM ${var:v})", "a", "TRIM(f(a) FROM 'a')"),
+        ("(SELECT TRIM(a) FROM ${var:v})", "a", "(SELECT TRIM(a) FROM `a`)"),
         ("IS DISTINCT FROM ${var:v}", "a", "IS DISTINCT FROM 'a'"),
         (
             "t /*+ OPTIONS('k' = '${var:v}') */",
