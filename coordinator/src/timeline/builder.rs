@@ -296,7 +296,8 @@ impl TimelineBuilder {
         let Some(restart) = self.restarts.get_mut(&job.id) else {
             return;
         };
-        restart.observe(inputs, job, attempt, &self.losses);
+        let leaderless_ms = self.change.event.record.began_ms..self.elected_ms;
+        restart.observe(inputs, job, attempt, &self.losses, leaderless_ms);
         let event = restart.event.clone();
         if event.record.closed {
             self.restarts.remove(&job.id);

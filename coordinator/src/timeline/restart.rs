@@ -11,6 +11,7 @@ use holdfast_machine::operations::{Operation, OperationKind};
 use holdfast_machine::state::{Attempt, Job, JobStatus};
 use holdfast_proto::command::{Failover, FailoverKind};
 use std::collections::BTreeMap;
+use std::ops::Range;
 
 /// A worker that a job leaves for any other reason than its silence has sent a message within this time.
 const SILENT_MS: u64 = 300;
@@ -136,10 +137,11 @@ impl Restart {
         job: &Job,
         current: &Attempt,
         losses: &BTreeMap<Incarnation, WorkerLoss>,
+        leaderless_ms: Range<u64>,
     ) {
         if self.event.record.running_ms.is_none() {
             self.blame(losses);
-            self.blame_suspect(inputs, job);
+            self.blame_suspect(inputs, job, leaderless_ms);
         }
         if self
             .revision
@@ -187,8 +189,9 @@ impl Restart {
         }
     }
 
-    /// A job leaves a suspect before the worker is lost. The event began with the worker's silence.
-    fn blame_suspect(&mut self, inputs: TimelineInputs<'_>, job: &Job) {
+    /// A job leaves a suspect before the worker is lost. The event began with the worker's silence, or with the former leader's
+    /// if this one has never heard the worker.
+    fn blame_suspect(&mut self, inputs: TimelineInputs<'_>, job: &Job, leaderless_ms: Range<u64>) {
         let record = &mut self.event.record;
         let failure = job
             .exceptions
@@ -199,12 +202,17 @@ impl Restart {
             return;
         };
         let mut slots = self.failed.iter().flat_map(|failed| &failed.assignment);
-        let slot = slots.find(|slot| slot.resource_id == failure.worker);
-        let heard = slot.and_then(|slot| inputs.collector.workers.get(&slot.incarnation));
-        let silent = heard
-            .filter(|heard| heard.closed_ms.is_none() && heard.last_contact_ms + SILENT_MS < failure.at_ms);
-        if let Some(heard) = silent {
-            record.began_ms = record.began_ms.min(heard.last_contact_ms);
+        let Some(slot) = slots.find(|slot| slot.resource_id == failure.worker) else {
+            return;
+        };
+        let heard = inputs.collector.workers.get(&slot.incarnation);
+        let silent_since_ms = match heard.filter(|heard| heard.last_contact_ms >= leaderless_ms.end) {
+            Some(heard) => (heard.closed_ms.is_none() && heard.last_contact_ms + SILENT_MS < failure.at_ms)
+                .then_some(heard.last_contact_ms),
+            None => (failure.at_ms >= leaderless_ms.end).then_some(leaderless_ms.start),
+        };
+        if let Some(since_ms) = silent_since_ms {
+            record.began_ms = record.began_ms.min(since_ms);
             record.worker = Some(failure.worker.clone());
         }
     }

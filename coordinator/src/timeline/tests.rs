@@ -252,11 +252,15 @@ impl Play {
     }
 
     fn fail(&mut self, message: &str) {
+        self.fail_on("", message);
+    }
+
+    fn fail_on(&mut self, worker: &str, message: &str) {
         let failure = JobFailure {
             at_ms: self.now_ms,
             attempt_number: self.state.jobs[&JOB].attempts,
             task: String::new(),
-            worker: String::new(),
+            worker: worker.into(),
             message: message.into(),
         };
         self.log(Command::AttemptFailed {
@@ -479,26 +483,31 @@ fn the_next_leader_finishes_a_restart_event_without_unknown_metrics() {
 
 #[test]
 fn a_worker_that_is_lost_with_the_leader_has_an_output_gap() {
-    let mut play = Play::running();
-    play.at(2400).report(1, 140, (1010, 2390));
-    play.at(2900).elect(2);
-    play.at(2910).attach(2);
-    play.at(4900).remove(1);
-    play.at(4901).fail("worker-1 is lost");
-    play.at(4910).place(2);
-    play.at(4920).run();
-    play.at(5000).report(2, 20, (4930, 4990));
-    let [restart] = &play.events(FailoverKind::Restart)[..] else {
-        panic!()
-    };
-    assert_eq!(
-        (
-            restart.began_ms,
-            restart.output_before_ms,
-            restart.output_after_ms
-        ),
-        (2820, Some(2820), Some(4930))
-    );
+    for is_removed in [true, false] {
+        let mut play = Play::running();
+        play.at(2400).report(1, 140, (1010, 2390));
+        play.at(2900).elect(2);
+        play.at(2910).attach(2);
+        // A job leaves a suspect before it is removed.
+        if is_removed {
+            play.at(4900).remove(1);
+        }
+        play.at(4901).fail_on("worker-1", "worker-1 is silent");
+        play.at(4910).place(2);
+        play.at(4920).run();
+        play.at(5000).report(2, 20, (4930, 4990));
+        let [restart] = &play.events(FailoverKind::Restart)[..] else {
+            panic!()
+        };
+        assert_eq!(
+            (
+                restart.began_ms,
+                restart.output_before_ms,
+                restart.output_after_ms
+            ),
+            (2820, Some(2820), Some(4930))
+        );
+    }
 }
 
 #[test]
