@@ -57,18 +57,22 @@ fn obstacle(details: &JobDetails, failures: &[ExceptionEntry]) -> String {
     }
 }
 
-fn not_started(details: &JobDetails, what: &str, cause: &str) -> CliError {
+/// The error of a job that has not started. `what` is a verb phrase about the job.
+pub fn not_started(details: &JobDetails, what: &str, cause: &str) -> CliError {
     let JobDetails { name, jid, .. } = details;
     let next = match is_terminal_state(&details.state) {
         true => String::new(),
-        false => format!("\nThe job keeps trying; apply a corrected script, or run `holdfast cancel {jid}`"),
+        false => format!(
+            "\nThe job keeps trying; apply a corrected script, or run `holdfast cancel {jid}`. Correct a source's topic or \
+             path with `holdfast update {jid} FILE --reset-source TABLE`"
+        ),
     };
     let failure = format!("job '{name}' ({jid}) {what}: {cause}");
     let lines: Vec<String> = failure.lines().map(printable).collect();
     CliError::error(lines.join("\n") + &next)
 }
 
-/// Waits until the job has completed a checkpoint or read all its input.
+/// Waits until the job has completed a checkpoint or read all its input, and returns its details of that moment.
 ///
 /// # Errors
 /// With the job's error if it ends, is blocked or keeps failing before that, or with what it waits for when `timeout` has
@@ -79,7 +83,7 @@ pub async fn await_start(
     age: JobAge,
     began: Instant,
     timeout: Duration,
-) -> Result<(), CliError> {
+) -> Result<JobDetails, CliError> {
     let mut report_at = Some(began + REPORT_WAIT_AFTER);
     let mut failures_from_ms = (age == JobAge::New).then_some(0);
     let mut asked_attempt = None;
@@ -91,7 +95,7 @@ pub async fn await_start(
             details.blocked.is_none() && outage(&details).is_none() && details.state == "RUNNING";
         let has_checkpoint = checkpoints.counts.completed > 0;
         if details.state == "FINISHED" || (has_checkpoint && is_healthy) {
-            return Ok(());
+            return Ok(details);
         }
         if has_checkpoint && age == JobAge::Existing {
             if details.blocked.is_some() || outage(&details).is_some() {
@@ -101,7 +105,7 @@ pub async fn await_start(
                     printable(&obstacle(&details, &[]))
                 );
             }
-            return Ok(());
+            return Ok(details);
         }
         let from_ms = *failures_from_ms.get_or_insert(details.now.unsigned_abs());
         let failures = read::<JobExceptions>(client, job, "/exceptions")
@@ -124,7 +128,7 @@ pub async fn await_start(
                     "warning: job '{}' reads its input, but has no checkpoint yet",
                     details.name
                 );
-                return Ok(());
+                return Ok(details);
             }
             let what = format!("has not started within {} s (--start-timeout)", timeout.as_secs());
             return Err(not_started(&details, &what, &cause));

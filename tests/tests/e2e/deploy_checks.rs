@@ -40,6 +40,30 @@ fn kafka_check_creates_no_topic_and_fences_no_running_job() {
 }
 
 #[test]
+#[ignore = "needs Kafka"]
+fn apply_fails_while_a_job_waits_for_its_topic() {
+    story("kafka-start", |kafka, cluster| {
+        let topic = kafka.unique("late");
+        let script = format!(
+            "SET 'pipeline.name' = 'late'; {OFTEN} {}
+             CREATE TABLE o (id BIGINT) WITH ('connector' = 'blackhole');
+             INSERT INTO o SELECT id FROM i;",
+            table(&kafka.broker, "i (id BIGINT)", &topic, EARLIEST)
+        );
+        std::fs::write(cluster.home().join("late.sql"), script)?;
+        // The job completes checkpoints meanwhile.
+        for action in ["late created", "late unchanged"] {
+            let said = cluster.cli(&["apply", "late.sql"])?.expect_code(1)?;
+            said.expect_text(action)?;
+            said.expect_text("table 'i': Kafka has no topic")?;
+        }
+        kafka.create(&topic, 1)?;
+        cluster.cli(&["apply", "late.sql"])?.expect_code(0)?;
+        Ok(())
+    });
+}
+
+#[test]
 #[ignore = "needs PostgreSQL and MariaDB"]
 fn cdc_and_jdbc_checks_name_each_mistake_and_create_no_slot() -> Result<()> {
     let cluster = Cluster::start("cdc-check", Options::sized(1, 1))?;

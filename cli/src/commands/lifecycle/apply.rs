@@ -2,8 +2,8 @@
 //! resumed or left alone; `--prune` stops the others. All jobs are checked before the first one changes, and the
 //! command succeeds once all have started.
 
-use super::table_checks;
 use super::update::{self, JobUpdate, UpdateAction, UpdatePreview};
+use super::{starts, table_checks};
 use crate::args::{ApplyArgs, ChangeFlags, OutputFormat};
 use crate::client::plan::plan_on_cluster;
 use crate::client::script::SqlScript;
@@ -20,7 +20,7 @@ use holdfast_rest::job_lookup::{has_ended, named};
 use holdfast_rest::model::{JobSummary, JobsOverview};
 use serde_json::json;
 use std::collections::BTreeSet;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 struct DeclaredJob<'a> {
     name: String,
@@ -117,7 +117,8 @@ pub async fn apply(args: &ApplyArgs) -> Result<Exit, CliError> {
         }
     }
     if outcome.is_ok() {
-        outcome = await_starts(&client, &mut changes, &args.flags).await;
+        let jobs = declared.iter().map(|job| job.sql).zip(&mut changes).collect();
+        outcome = starts::await_all(&client, jobs, &query, &args.flags).await;
     }
     if !is_text {
         changes.extend(stops);
@@ -152,25 +153,6 @@ async fn check_tables(
         change.record_checks(report);
     }
     Ok(())
-}
-
-/// Waits for the jobs, which are all submitted and so start side by side. The error has each one that has not started.
-async fn await_starts(
-    client: &RestClient,
-    changes: &mut [JobUpdate],
-    flags: &ChangeFlags,
-) -> Result<(), CliError> {
-    let began = Instant::now();
-    let mut failures = Vec::new();
-    for change in changes {
-        if let Err(failure) = update::await_start(client, change, flags, began).await {
-            failures.push(failure.message);
-        }
-    }
-    match failures.is_empty() {
-        true => Ok(()),
-        false => Err(CliError::error(failures.join("\n"))),
-    }
 }
 
 /// The jobs of all scripts. `default_name` is the one that `-D` gives.

@@ -8,6 +8,7 @@ mod apply;
 mod rescale;
 mod resnapshot;
 mod savepoint;
+mod starts;
 mod table_checks;
 mod update;
 

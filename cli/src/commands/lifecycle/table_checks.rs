@@ -1,11 +1,11 @@
-//! The part of a dry run in which a worker opens a job's tables, and its report.
+//! Has a worker open a job's tables, in a dry run and after a start, and words its report.
 
 use super::update::post;
 use crate::error::CliError;
 use crate::output::printable;
 use futures::{StreamExt, TryStreamExt};
 use holdfast_common::limits::FUNCTIONS_REQUEST_DEADLINE;
-use holdfast_dataflow::table_check::{FindingKind, TableCheckReport, TableRole};
+use holdfast_dataflow::table_check::{CheckedTable, FindingKind, TableCheckReport, TableFinding, TableRole};
 use holdfast_rest::client::{RestClient, RestError, StatusCode};
 use std::fmt::Write;
 
@@ -51,6 +51,25 @@ pub(super) fn refusal(report: &TableCheckReport) -> Option<String> {
     }
 }
 
+/// The errors of all tables, each with its table.
+pub(super) fn errors(report: &TableCheckReport) -> Vec<String> {
+    let mut errors = Vec::new();
+    for table in &report.tables {
+        let findings = table.findings.iter();
+        let failed = findings.filter(|finding| finding.kind == FindingKind::Error);
+        errors.extend(failed.map(|finding| format!("table '{}': {}", table.table, message(table, finding))));
+    }
+    errors
+}
+
+/// A finding in one line, without the name of its table.
+fn message(table: &CheckedTable, finding: &TableFinding) -> String {
+    let message = finding
+        .message
+        .strip_prefix(&format!("table '{}': ", table.table));
+    printable(&message.unwrap_or(&finding.message).replace('\n', " "))
+}
+
 /// A line for each table, and for each of its findings.
 pub(super) fn text(report: &TableCheckReport) -> String {
     if let Some(reason) = &report.unchecked {
@@ -72,11 +91,7 @@ pub(super) fn text(report: &TableCheckReport) -> String {
                 FindingKind::Warning => "warning",
                 FindingKind::Unchecked => "unchecked",
             };
-            let message = finding
-                .message
-                .strip_prefix(&format!("table '{}': ", table.table));
-            let message = printable(&message.unwrap_or(&finding.message).replace('\n', " "));
-            let _ = writeln!(text, "  {kind:<9}  {subject}: {message}");
+            let _ = writeln!(text, "  {kind:<9}  {subject}: {}", message(table, finding));
         }
     }
     text
@@ -85,7 +100,6 @@ pub(super) fn text(report: &TableCheckReport) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use holdfast_dataflow::table_check::{CheckedTable, TableFinding};
 
     #[test]
     fn only_an_error_refuses_the_job() {
@@ -107,6 +121,7 @@ mod tests {
             refusal(&report).as_deref(),
             Some("table 'c' has failed its check")
         );
+        assert_eq!(errors(&report), ["table 'c': gone"]);
         assert_eq!(
             text(&report),
             "  ok         sink a (kafka)\n  warning    sink b (kafka): new\n  error      sink c (kafka): gone\n"

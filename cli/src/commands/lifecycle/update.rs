@@ -1,11 +1,10 @@
 //! `update`, and the steps of it that `apply` shares: the cluster explains a change, and then makes it. A job that
 //! has ended is not changed: a new job resumes from its last state.
 
-use super::table_checks;
+use super::{starts, table_checks};
 use crate::args::{ChangeFlags, OutputFormat, UpdateArgs};
 use crate::client::catalog;
 use crate::client::connect;
-use crate::client::job_start::{self, JobAge};
 use crate::client::operation::{self, PendingOperation, REQUEST_DEADLINE, duration_text, location};
 use crate::client::resolve::resolve;
 use crate::client::script::SqlScript;
@@ -24,7 +23,6 @@ use holdfast_rest::client::{Idempotency, Method, RestClient, RestRequest};
 use holdfast_rest::model::{OperationInfo, RESUME_PARAMETER, Resumption};
 use holdfast_sql::{JobKind, JobScript, ScriptStep};
 use serde::{Deserialize, Serialize};
-use std::time::{Duration, Instant};
 
 /// What the cluster says of a new script.
 #[derive(Debug, Default, Deserialize)]
@@ -245,36 +243,6 @@ async fn create(
     Ok(())
 }
 
-/// Waits until the job of a change has started, unless the command is detached. An unchanged job may never have. The
-/// timeout counts from `began`.
-///
-/// # Errors
-/// With the job's error, which `change` then has too.
-pub(super) async fn await_start(
-    client: &RestClient,
-    change: &mut JobUpdate,
-    flags: &ChangeFlags,
-    began: Instant,
-) -> Result<(), CliError> {
-    let age = match change.action {
-        _ if flags.detach || flags.dry_run => return Ok(()),
-        UpdateAction::Created => JobAge::New,
-        UpdateAction::Unchanged | UpdateAction::Updated if change.would_run() => JobAge::Existing,
-        _ => return Ok(()),
-    };
-    let timeout = Duration::from_secs(flags.start_timeout.into());
-    let outcome = job_start::await_start(
-        client,
-        change.jobid.as_deref().unwrap_or_default(),
-        age,
-        began,
-        timeout,
-    )
-    .await;
-    change.record(&outcome);
-    outcome
-}
-
 /// Creates or updates the job, waits unless `detaches`, and notes the outcome in `change`.
 ///
 /// # Errors
@@ -366,7 +334,13 @@ pub async fn update(args: &UpdateArgs) -> Result<Exit, CliError> {
     }
     // The leader has confirmed an update with a checkpoint, and `update` reports no more than that of a job that it leaves alone.
     if outcome.is_ok() && change.action == UpdateAction::Created {
-        outcome = await_start(&client, &mut change, &args.flags, Instant::now()).await;
+        outcome = starts::await_all(
+            &client,
+            vec![(new.sql.as_str(), &mut change)],
+            &query,
+            &args.flags,
+        )
+        .await;
     }
     match output {
         OutputFormat::Json => print_json(&serde_json::json!(change))?,
