@@ -272,10 +272,9 @@ impl<'a> RemoteDrill<'a> {
         record.recovery_ms = Some(recovered_ms - fault.start_time);
         record.restarts = after.restarts().saturating_sub(before.restarts());
         self.unblock_victims(request, fault).await?;
-        Ok(after
-            .events_since(before)
-            .filter_map(|event| event.output_gap)
-            .max())
+        Ok(longest_known(
+            after.events_since(before).map(|event| event.output_gap),
+        ))
     }
 
     /// Lifts the blocks that the fault has brought about, which would otherwise last for minutes.
@@ -332,6 +331,11 @@ impl<'a> RemoteDrill<'a> {
             sleep(POLL_INTERVAL).await;
         }
     }
+}
+
+/// The longest gap, if all are known.
+fn longest_known(gaps_ms: impl Iterator<Item = Option<u64>>) -> Option<u64> {
+    gaps_ms.collect::<Option<Vec<u64>>>()?.into_iter().max()
 }
 
 fn unmeasured(case: DrillCase, now_ms: u64) -> FaultRecord {
@@ -405,4 +409,15 @@ fn has_healed(
         }
     }
     Ok(())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn an_unknown_gap_may_be_the_longest() {
+        assert_eq!(longest_known([Some(200), Some(900)].into_iter()), Some(900));
+        assert_eq!(longest_known([None, Some(0)].into_iter()), None);
+    }
 }

@@ -33,7 +33,7 @@ fn pick<T: Clone>(candidates: &[T], number: u64) -> Option<T> {
 
 impl VictimCandidates {
     /// The request for a fault. A lost worker stays away for `heartbeat_timeout_ms` more than planned, so that the leader gives
-    /// it up whatever the settings are.
+    /// it up, unless recent pauses have made its timeout grow.
     ///
     /// # Errors
     /// If the cluster has no such process.
