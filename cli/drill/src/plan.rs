@@ -4,6 +4,7 @@ use crate::cases::{self, CaseTarget, DrillCase};
 use crate::seed::Stream;
 use holdfast_common::config::file::{EncodingError, decode};
 use serde::{Deserialize, Serialize};
+use std::time::Duration;
 
 /// The longest pause before a fault: the default checkpoint interval, so that a fault meets any phase of a checkpoint.
 const PAUSE_MS_MAX: u64 = 1000;
@@ -26,13 +27,23 @@ pub struct DrillPlan {
 #[serde(deny_unknown_fields)]
 pub struct PlannedFault {
     pub case: DrillCase,
-    /// How long the job runs undisturbed first.
+    /// How long the job runs undisturbed first. See [`Self::pause_ms`].
     pub pause_before_ms: u64,
     /// How long the fault lasts; 0 for a process that ends. On a temporary cluster, a lost worker or machine also stays away
     /// until the job has recovered without it.
     pub duration_ms: u64,
     /// Picks among the candidates, modulo their number.
     pub victim: u64,
+}
+
+impl PlannedFault {
+    /// The pause for a job with this checkpoint interval. A recovery ends with a checkpoint, so under a long interval a pause
+    /// that is not stretched would leave almost nothing to replay.
+    #[must_use]
+    pub fn pause_ms(&self, checkpoint_interval: Duration) -> u64 {
+        let interval_ms = checkpoint_interval.as_millis() as u64;
+        self.pause_before_ms.saturating_mul(interval_ms.max(PAUSE_MS_MAX)) / PAUSE_MS_MAX
+    }
 }
 
 /// Why a file is no plan.
@@ -148,6 +159,16 @@ mod tests {
                 assert_eq!(faults, of_case(&DrillPlan::generate(&[case], 3, seed), case));
             }
         }
+    }
+
+    #[test]
+    fn a_pause_meets_the_same_phase_of_a_longer_checkpoint_interval() {
+        let fault = PlannedFault {
+            pause_before_ms: 750,
+            ..all(1, 0).faults[0]
+        };
+        let pauses = [0, 300, 1000, 60_000].map(|ms| fault.pause_ms(Duration::from_millis(ms)));
+        assert_eq!(pauses, [750, 750, 750, 45_000]);
     }
 
     #[test]

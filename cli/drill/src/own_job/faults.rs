@@ -5,7 +5,7 @@ use super::JobDrillOptions;
 use super::input::{InputPace, ReleasedInput};
 use super::jobs::{DrilledJobs, JobsObservation, tasks};
 use crate::cases::{self, DrillCase};
-use crate::cluster::{DrillCluster, POLL_INTERVAL, running};
+use crate::cluster::{DrillCluster, running};
 use crate::fault::{self, PreparedFault};
 use crate::plan::PlannedFault;
 use crate::timeline::{FaultRecord, longest_gap_ms};
@@ -22,6 +22,8 @@ use tokio::time::{sleep, timeout};
 
 /// What a fault is expected to take beyond its pause, its duration and one checkpoint interval.
 const RECOVERY_MS: u64 = 500;
+/// Shorter than a reader's wait for rows, so that a barrier usually finds some unread. An idle source hides a wrong position.
+const RELEASE_INTERVAL: Duration = Duration::from_millis(20);
 /// From this checkpoint interval on, the user is told why the drill is slow.
 const LONG_INTERVAL: Duration = Duration::from_secs(10);
 
@@ -32,8 +34,8 @@ pub struct FaultSequence<'a> {
     fixtures: &'a FixtureRun,
     jobs: &'a DrilledJobs<'a>,
     input: RefCell<ReleasedInput>,
-    /// The position of the current fault in the plan.
-    position: Cell<usize>,
+    /// The number of the current fault in the plan; 0 before the first.
+    number: Cell<usize>,
 }
 
 impl<'a> FaultSequence<'a> {
@@ -44,14 +46,15 @@ impl<'a> FaultSequence<'a> {
         jobs: &'a DrilledJobs<'a>,
     ) -> Self {
         let rate = |rows: u64| InputPace::Rate(rows as f64 / options.input_rows.max(1) as f64);
-        let pace = options.rows_per_second.map_or(InputPace::Spread, rate);
+        let faults = options.plan.faults.len();
+        let pace = options.rows_per_second.map_or(InputPace::Spread { faults }, rate);
         Self {
             options,
             cluster,
             fixtures,
             jobs,
             input: RefCell::new(ReleasedInput::new(pace)),
-            position: Cell::new(0),
+            number: Cell::new(0),
         }
     }
 
@@ -83,15 +86,18 @@ impl<'a> FaultSequence<'a> {
     }
 
     async fn release_input(&self) -> Result<Infallible, DrillError> {
-        let interval_ms = self.jobs.checkpoint_interval().as_millis() as u64;
-        let expected_ms =
-            |fault: &PlannedFault| fault.pause_before_ms + fault.duration_ms + interval_ms + RECOVERY_MS;
+        let interval = self.jobs.checkpoint_interval();
         loop {
-            let remaining = self.options.plan.faults.iter().skip(self.position.get());
-            let remaining_ms = remaining.map(expected_ms).sum::<u64>() + interval_ms + RECOVERY_MS;
-            let share = self.input.borrow_mut().advance(self.jobs.now_ms(), remaining_ms);
+            let number = self.number.get();
+            let current = self.options.plan.faults[..number].last();
+            let fault_ms = current.map_or(RECOVERY_MS, |fault| fault.pause_ms(interval) + fault.duration_ms);
+            let expected_ms = fault_ms + interval.as_millis() as u64 + RECOVERY_MS;
+            let share = self
+                .input
+                .borrow_mut()
+                .advance(self.jobs.now_ms(), number, expected_ms);
             self.fixtures.release(share)?;
-            sleep(POLL_INTERVAL).await;
+            sleep(RELEASE_INTERVAL).await;
         }
     }
 
@@ -103,13 +109,13 @@ impl<'a> FaultSequence<'a> {
         })
         .await?;
         let faults = &self.options.plan.faults;
-        for (position, planned) in faults.iter().enumerate() {
-            self.position.set(position);
-            let _ = timeout(Duration::from_millis(planned.pause_before_ms), self.jobs.follow()).await;
+        for (number, planned) in (1..).zip(faults) {
+            self.number.set(number);
+            let pause_ms = planned.pause_ms(self.jobs.checkpoint_interval());
+            let _ = timeout(Duration::from_millis(pause_ms), self.jobs.follow()).await;
             self.inject(planned, records).await?;
             if let Some(record) = records.last() {
-                self.cluster
-                    .report(&progress_line(position + 1, faults.len(), record));
+                self.cluster.report(&progress_line(number, faults.len(), record));
             }
         }
         if self.input.borrow().is_exhausted() {
@@ -158,7 +164,9 @@ impl<'a> FaultSequence<'a> {
         }
         drop(active);
         let healed_ms = record.end_ms;
+        let attempts = Cell::new(before.attempts());
         let is_over = async |seen: &JobsObservation| {
+            attempts.set(seen.attempts());
             if fault.has_exiting_victim() {
                 return Err(NotSteady::StillRunning);
             }
@@ -168,14 +176,16 @@ impl<'a> FaultSequence<'a> {
             let settled_ms = self.recovered_ms(seen, healed_ms, healed_ms)?;
             Ok((settled_ms, self.recovered_ms(seen, start_ms, healed_ms)?))
         };
-        let ((settled_ms, recovered_ms), after) = self.wait_for(&awaited, is_over).await?;
+        let recovered = self.wait_for(&awaited, is_over).await;
+        // The restarts of a job that does not recover count too.
+        record.restarts = attempts.get().saturating_sub(before.attempts());
+        let ((settled_ms, recovered_ms), after) = recovered?;
         let commits = self.jobs.expected_commits_ms(&after);
         let gaps = commits
             .iter()
             .filter_map(|commits| longest_gap_ms(commits, start_ms, settled_ms));
         record.commit_gap_ms = gaps.max();
         record.recovery_ms = Some(recovered_ms - start_ms);
-        record.restarts = after.attempts().saturating_sub(before.attempts());
         Ok(())
     }
 

@@ -13,8 +13,9 @@ const READ_DELAY_MS: u64 = 300;
 /// How fast the input is released.
 #[derive(Debug, Clone, Copy, PartialEq)]
 pub enum InputPace {
-    /// The rest is spread over the expected rest of the plan. A slow recovery slows the input down, and never exhausts it.
-    Spread,
+    /// The start and each of so many faults get an equal part. A slow job or recovery slows the input down, and never uses up
+    /// the part of a later fault, which would then meet an idle job.
+    Spread { faults: usize },
     /// This share in each second.
     Rate(f64),
 }
@@ -34,15 +35,16 @@ impl ReleasedInput {
         }
     }
 
-    /// Releases the share that is due, and returns it. The first call starts the clock. `remaining_ms` is how long the plan
-    /// is still expected to take.
-    pub fn advance(&mut self, now_ms: u64, remaining_ms: u64) -> f64 {
+    /// Releases the share that is due, and returns it. The first call starts the clock. `fault` is the number of the current
+    /// fault, or 0 before the first, and `expected_ms` is how long it is expected to take.
+    pub fn advance(&mut self, now_ms: u64, fault: usize, expected_ms: u64) -> f64 {
         let (last_ms, last_share) = self.releases.last().copied().unwrap_or((now_ms, 0.0));
         let elapsed_ms = now_ms.saturating_sub(last_ms) as f64;
         let share = match self.pace {
-            InputPace::Spread => {
-                let part = elapsed_ms / (elapsed_ms + remaining_ms.max(1) as f64);
-                last_share + (SPREAD_SHARE_MAX - last_share) * part
+            InputPace::Spread { faults } => {
+                let share_max = SPREAD_SHARE_MAX * (fault + 1) as f64 / (faults + 1) as f64;
+                let part = elapsed_ms / (elapsed_ms + expected_ms.max(1) as f64);
+                last_share + (share_max - last_share) * part
             }
             InputPace::Rate(per_second) => (last_share + per_second * elapsed_ms / 1e3).min(RATED_SHARE_MAX),
         };
@@ -99,21 +101,23 @@ mod tests {
     use crate::seed::Stream;
 
     #[test]
-    fn spread_input_flows_during_every_fault_however_long_it_takes() {
+    fn each_fault_meets_its_own_rows_however_long_the_job_has_taken_before() {
         for seed in 0..100 {
             let mut stream = Stream::new(seed, "input");
-            let mut input = ReleasedInput::new(InputPace::Spread);
+            let faults = stream.between(1, 30) as usize;
+            let mut input = ReleasedInput::new(InputPace::Spread { faults });
             let mut now_ms = 0;
-            let mut share = input.advance(now_ms, 0);
-            for faults_left in (1..=stream.between(1, 30)).rev() {
-                for _ in 0..stream.between(1, 150) {
-                    now_ms += stream.between(50, 200);
-                    let next = input.advance(now_ms, (faults_left + 1) * 3000);
-                    assert!(
-                        share < next && next < SPREAD_SHARE_MAX,
-                        "seed {seed}: {share}, {next}"
-                    );
-                    share = next;
+            let mut share = input.advance(now_ms, 0, 3000);
+            for fault in 0..=faults {
+                now_ms += 1000;
+                let in_first_second = input.advance(now_ms, fault, 3000) - share;
+                assert!(
+                    in_first_second > 0.2 / (faults + 1) as f64,
+                    "seed {seed}, fault {fault}"
+                );
+                for _ in 0..stream.between(1, 1500) {
+                    now_ms += stream.between(20, 200);
+                    share = input.advance(now_ms, fault, 3000);
                 }
                 assert!(!input.is_exhausted());
             }
@@ -124,11 +128,11 @@ mod tests {
     fn a_chosen_rate_holds_back_only_the_end() {
         let mut input = ReleasedInput::new(InputPace::Rate(0.25));
         assert_eq!(
-            [5000, 6000, 8000].map(|now_ms| input.advance(now_ms, 1)),
+            [5000, 6000, 8000].map(|now_ms| input.advance(now_ms, 0, 1)),
             [0.0, 0.25, 0.75]
         );
         assert!(!input.is_exhausted());
-        assert!(input.advance(60_000, 1) < 1.0);
+        assert!(input.advance(60_000, 0, 1) < 1.0);
         assert!(input.is_exhausted());
     }
 
@@ -136,7 +140,7 @@ mod tests {
     fn readers_catch_up_after_a_stall_and_after_a_restore() {
         let mut input = ReleasedInput::new(InputPace::Rate(0.1));
         let steady: Vec<(u64, f64)> = (0..=50)
-            .map(|tick| (tick * 100, input.advance(tick * 100, 1)))
+            .map(|tick| (tick * 100, input.advance(tick * 100, 0, 1)))
             .collect();
         assert_eq!(input.caught_up_ms(&steady, 1000..=2000, 5000), Some(1000));
         assert_eq!(input.caught_up_ms(&steady, 1000..=2000, 2100), None);
