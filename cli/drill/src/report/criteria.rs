@@ -34,6 +34,10 @@ pub enum DrillFailure {
          unread input; choose other cases, or a lower --load"
     )]
     NoHit,
+    #[error(
+        "no sink has a row, so no fault could lose or repeat one; choose an --input for which the script writes rows"
+    )]
+    NoRows,
     #[error("no fault was injected, because the drill refused each")]
     AllRefused,
     #[error("{}: {}, above {} {}", figure.label(), figure.display(Some(*value)), figure.flag(), figure.display(Some(*limit)))]
@@ -60,10 +64,14 @@ impl PassCriteria {
     /// The failures of a round that do not concern a threshold's value.
     fn check(&self, round: &DrillRound) -> Vec<DrillFailure> {
         let mut failures = Vec::new();
+        let sinks = round.sinks();
         match round.verdict() {
             DrillVerdict::Rows(RowVerdict::Wrong) => failures.push(DrillFailure::WrongRows),
             DrillVerdict::Rows(RowVerdict::Unknown) if !self.allows_unknown => {
                 failures.push(DrillFailure::UnknownRows)
+            }
+            DrillVerdict::Rows(_) if !sinks.is_empty() && sinks.iter().all(|sink| sink.rows == 0) => {
+                failures.push(DrillFailure::NoRows)
             }
             DrillVerdict::Incomplete if round.end == RoundEnd::Complete => {
                 failures.push(DrillFailure::Unfinished)
@@ -200,6 +208,12 @@ mod tests {
         );
         let refused = with_faults(|fault| fault.refusal = Some("no quorum would remain".to_owned()));
         assert_eq!(failures(&refused), [DrillFailure::AllRefused]);
+
+        let mut empty = fixture::own_job(RowVerdict::Exact);
+        if let RoundMeasurement::OwnJob { sinks, .. } = &mut empty.rounds[0].measured {
+            sinks.iter_mut().flatten().for_each(|sink| sink.rows = 0);
+        }
+        assert_eq!(failures(&empty), [DrillFailure::NoRows]);
 
         let mut unmeasured = with_faults(|fault| fault.recovery_ms = None);
         unmeasured.criteria.recovery_ms_max = Some(60_000);

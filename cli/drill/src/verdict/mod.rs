@@ -117,7 +117,7 @@ pub fn judge(reference: &SinkReference, actual: &FinalTable) -> SinkVerdict {
         let reason = "a replay repeats this sink's retractions, which can cancel a row; make the sink exactly-once or keyed";
         return verdict(RowVerdict::Unknown, Some(reason.to_owned()), all, difference);
     }
-    let stable = stable_columns(reference);
+    let stable = stable_columns(reference, &varied_runs(reference, |_| true));
     let violation = stable
         .as_deref()
         .and_then(|columns| violation_in(reference, actual, columns))
@@ -134,26 +134,18 @@ pub fn judge(reference: &SinkReference, actual: &FinalTable) -> SinkVerdict {
     verdict(RowVerdict::Unknown, Some(reason), all, difference)
 }
 
-/// The columns in which all runs without faults agree, taken together. `None` if even their numbers of rows differ.
-fn stable_columns(reference: &SinkReference) -> Option<Vec<String>> {
-    let SinkReference {
-        table,
-        expected,
-        variations,
-    } = reference;
+/// The columns in which these runs agree with the expected one, taken together. `None` if even their numbers of rows differ.
+fn stable_columns(reference: &SinkReference, runs: &[&FinalTable]) -> Option<Vec<String>> {
+    let SinkReference { table, expected, .. } = reference;
     let agree_on = |columns: &[String]| {
         let expected = expected.project(columns);
-        let agrees =
-            |run: &FinalTable| rounding::difference(table, &expected, &run.project(columns)).is_empty();
-        variations.iter().all(|(_, run)| agrees(run))
+        runs.iter()
+            .all(|run| rounding::difference(table, &expected, &run.project(columns)).is_empty())
     };
-    if variations
-        .iter()
-        .any(|(_, run)| run.rows.len() != expected.rows.len())
-    {
+    if runs.iter().any(|run| run.rows.len() != expected.rows.len()) {
         return None;
     }
-    if variations.is_empty() || agree_on(&expected.columns) {
+    if runs.is_empty() || agree_on(&expected.columns) {
         return Some(expected.columns.clone());
     }
     let mut stable = Vec::new();
@@ -164,6 +156,12 @@ fn stable_columns(reference: &SinkReference) -> Option<Vec<String>> {
         }
     }
     Some(stable)
+}
+
+/// The runs without faults that gave other rows for one of the wanted causes.
+fn varied_runs(reference: &SinkReference, is_wanted: impl Fn(Variation) -> bool) -> Vec<&FinalTable> {
+    let wanted = reference.variations.iter().filter(|(cause, _)| is_wanted(*cause));
+    wanted.map(|(_, run)| run).collect()
 }
 
 /// The rows that break the sink's guarantee in these columns, if there are any.
@@ -178,7 +176,7 @@ fn violation_in(
     (!wrong.is_empty()).then(|| (columns.to_vec(), wrong))
 }
 
-/// If only lateness varies the result: the rows that every run has equally often, and that the drill has lost or repeated.
+/// In the columns that only lateness varies: the rows that every run has, and that the drill has lost or repeated.
 ///
 /// The runs drop the most and the fewest late rows, so no late row touches such a row. Under any other variation, a few runs
 /// can share a row by chance.
@@ -186,28 +184,32 @@ fn violation_beside_late_rows(
     reference: &SinkReference,
     actual: &FinalTable,
 ) -> Option<(Vec<String>, RowDifference)> {
-    let SinkReference {
-        table,
-        expected,
-        variations,
-    } = reference;
-    if variations.is_empty() || variations.iter().any(|(cause, _)| *cause != Variation::LateRows) {
+    let late_runs = varied_runs(reference, |cause| cause == Variation::LateRows);
+    if late_runs.is_empty() {
         return None;
     }
-    let mut shared = counts(expected);
-    for (_, run) in variations {
-        let in_run = counts(run);
-        shared.retain(|row, count| in_run.get(row) == Some(&*count));
+    let other_runs = varied_runs(reference, |cause| cause != Variation::LateRows);
+    let columns = stable_columns(reference, &other_runs)?;
+    let table = &reference.table;
+    let expected = reference.expected.project(&columns);
+    let difference_of = |run: &FinalTable| rounding::difference(table, &expected, &run.project(&columns));
+    let mut shared = counts(&expected);
+    let are_distinct = shared.len() == expected.rows.len();
+    // Equal rows may stem from different windows, of which late rows add one and remove another.
+    shared.retain(|_, count| *count == 1);
+    for difference in late_runs.into_iter().map(difference_of) {
+        for row in difference.missing.iter().chain(&difference.unexpected) {
+            shared.remove(row);
+        }
     }
-    let mut wrong = rounding::difference(table, expected, actual);
+    let mut wrong = difference_of(actual);
     wrong.missing.retain(|row| shared.contains_key(row));
     // Without a key, a window that has lost some late rows can equal a shared row by chance.
-    let are_distinct = counts(expected).len() == expected.rows.len();
     wrong
         .unexpected
         .retain(|row| are_distinct && shared.contains_key(row));
-    let wrong = forbidden(table, expected, wrong);
-    (!wrong.is_empty()).then(|| (expected.columns.clone(), wrong))
+    let wrong = forbidden(table, &expected, wrong);
+    (!wrong.is_empty()).then_some((columns, wrong))
 }
 
 fn counts(table: &FinalTable) -> BTreeMap<&Cells, usize> {

@@ -255,6 +255,28 @@ fn windows_that_no_late_row_touches_are_judged() {
 }
 
 #[test]
+fn late_rows_hide_no_lost_row_beside_a_timestamp_or_a_rounded_sum() {
+    let sink = reference(
+        SinkGuarantee::Held,
+        table("a,0.3,0 b,9,0 c,1,0"),
+        vec![
+            (Variation::ProcessingTime, table("a,0.3,7 b,9,7 c,1,7")),
+            (Variation::LateRows, table("a,0.30000000000000004,0 b,6,0")),
+            (
+                Variation::ArrivalOrder,
+                table("a,0.30000000000000004,0 b,9,0 c,1,0"),
+            ),
+        ],
+    );
+    let late = table("a,0.30000000000000004,3 b,7,3");
+    assert_eq!(judge(&sink, &late).verdict, RowVerdict::Unknown);
+    let verdict = judge(&sink, &table("a,0.2,3 b,7,3"));
+    assert_eq!(verdict.verdict, RowVerdict::Wrong);
+    assert_eq!(verdict.columns, ["key", "total"]);
+    assert_eq!(verdict.difference.missing, table("a,0.3").rows);
+}
+
+#[test]
 fn the_rounding_of_a_sum_is_unknown_and_hides_no_lost_row() {
     let rounded = table("a,0.30000000000000004,0 a,7.0,0 b,1.0E-17,0");
     for variations in [Vec::new(), vec![(Variation::ArrivalOrder, rounded.clone())]] {

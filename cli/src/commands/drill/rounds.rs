@@ -15,7 +15,7 @@ use holdfast_drill::own_job::{self, JobDrillOptions};
 use holdfast_drill::plan::DrillPlan;
 use holdfast_drill::remote::{self, RemoteDrillOptions};
 use holdfast_drill::report::{DrillReport, DrillRound, NamedSettings, RoundEnd, RoundMeasurement, compare};
-use holdfast_drill::verdict::{self, Reference};
+use holdfast_drill::verdict::{self, Reference, RowVerdict, SinkReference, SinkVerdict};
 use holdfast_drill::{DrillError, DrillOptions, DrillTarget, settings};
 use holdfast_fixtures::FinalTable;
 use holdfast_local::exit::Exit;
@@ -310,19 +310,39 @@ impl DrilledScript {
 
     async fn run(&self, stopping: watch::Receiver<bool>) -> (RoundMeasurement, Result<Exit, DrillError>) {
         let submit = async |cluster_dir: &Path| self.script.submit(cluster_dir).await.map_err(Into::into);
-        let run = own_job::run(&self.options, submit, stopping).await;
-        let judge = |tables: Vec<FinalTable>| {
-            let pairs = self.reference.sinks.iter().zip(&tables);
+        let run = own_job::run(&self.options, submit, stopping.clone()).await;
+        let sinks = run.tables.and_then(|tables| self.judge(&tables, &stopping));
+        let outcome = match run.outcome {
+            Ok(Exit::Ok) if sinks.is_none() => Ok(Exit::Interrupted),
+            outcome => outcome,
+        };
+        let timeline = run.timeline;
+        (RoundMeasurement::OwnJob { timeline, sinks }, outcome)
+    }
+
+    /// `None` after Ctrl-C. Only rows that seem wrong need the further runs without faults, which take long.
+    fn judge(&self, tables: &[FinalTable], stopping: &watch::Receiver<bool>) -> Option<Vec<SinkVerdict>> {
+        let judge_by = |references: &[SinkReference]| -> Vec<SinkVerdict> {
+            let pairs = references.iter().zip(tables);
             pairs
                 .map(|(reference, actual)| verdict::judge(reference, actual))
                 .collect()
         };
-        (
-            RoundMeasurement::OwnJob {
-                timeline: run.timeline,
-                sinks: run.tables.map(judge),
-            },
-            run.outcome,
-        )
+        let verdicts = judge_by(&self.reference.sinks);
+        if verdicts.iter().all(|sink| sink.verdict != RowVerdict::Wrong) {
+            return Some(verdicts);
+        }
+        notify!("the rows differ: checking whether they can differ without faults");
+        let vary = || {
+            self.script
+                .varied_sinks(&self.options.input, || *stopping.borrow())
+        };
+        match tokio::task::block_in_place(vary) {
+            Ok(varied) => varied.map(|references| judge_by(&references)),
+            Err(error) => {
+                notify!("warning: failed to repeat the run without faults: {error}");
+                Some(verdicts)
+            }
+        }
     }
 }
