@@ -27,8 +27,11 @@ const PLAIN_TEXT: [&OptionInfo; 8] = [
     &options::LOG_LEVEL.info,
 ];
 
-/// The programs that run the job's functions, and their options. They are only read.
-const PROGRAMS: [&OptionInfo; 8] = [
+/// The job's functions, the programs that run them, and their options. They are only read.
+const PROGRAMS: [&OptionInfo; 11] = [
+    &options::PIPELINE_JARS.info,
+    &options::PYTHON_FILES.info,
+    &options::PYTHON_ARCHIVES.info,
     &options::USER_CODE_LIB_DIR.info,
     &options::USER_CODE_RUNNERS_DIR.info,
     &options::USER_CODE_PYTHON_EXECUTABLES.info,
@@ -94,6 +97,7 @@ mod tests {
             ("heartbeat.timeout", "5 s"),
             ("high-availability.raft.profile", "relaxed"),
             ("pipeline.global-job-parameters.stage", "prod"),
+            ("pipeline.jars", "functions.jar"),
             ("restart-strategy.type", "fixed-delay"),
             ("table.local-time-zone", "Asia/Tokyo"),
             ("taskmanager.numberOfTaskSlots", "8"),
@@ -124,9 +128,8 @@ mod tests {
             "dir", "dirs", "path", "file", "address", "host", "port", "peers", "endpoint", "-id",
         ];
         for info in options::all().into_iter().filter(|info| is_kept(info.key)) {
-            let is_place = endings
-                .iter()
-                .any(|ending| info.key.to_lowercase().ends_with(ending));
+            let key = info.key.to_lowercase();
+            let is_place = !key.ends_with("profile") && endings.iter().any(|ending| key.ends_with(ending));
             assert!(
                 !is_place || PROGRAMS.iter().any(|one| one.key == info.key),
                 "{}",

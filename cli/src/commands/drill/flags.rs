@@ -4,10 +4,14 @@ use crate::args::DrillArgs;
 use crate::error::CliError;
 use crate::setup::config;
 use holdfast_common::clock::Random;
+use holdfast_common::config::Configuration;
+use holdfast_common::config::file::ParsedFile;
+use holdfast_common::config::load::assemble;
 use holdfast_drill::cases::{self, CaseTarget, DrillCase};
 use holdfast_drill::plan::DrillPlan;
 use holdfast_drill::report::NamedSettings;
 use holdfast_drill::report::criteria::PassCriteria;
+use holdfast_drill::settings::is_kept;
 use holdfast_local::random::SystemRandom;
 use std::path::Path;
 use std::time::Duration;
@@ -170,7 +174,7 @@ pub fn criteria(args: &DrillArgs) -> PassCriteria {
 
 /// The user's settings for a temporary cluster: one set, or the two of a comparison.
 pub fn settings(args: &DrillArgs) -> Result<Vec<NamedSettings>, CliError> {
-    let base = config::load(args.config.as_deref(), &args.set)?.config;
+    let base = load(args.config.as_deref(), &args.set)?;
     if args.compare.is_empty() {
         return Ok(vec![NamedSettings {
             name: String::new(),
@@ -179,13 +183,25 @@ pub fn settings(args: &DrillArgs) -> Result<Vec<NamedSettings>, CliError> {
     }
     let side = |file: &Path| {
         let mut values = base.clone();
-        values.merge(&config::load(Some(file), &args.set)?.config);
+        values.merge(&load(Some(file), &args.set)?);
         Ok(NamedSettings {
             name: file.display().to_string(),
             values,
         })
     };
     args.compare.iter().map(|file| side(file)).collect()
+}
+
+/// Validates only the settings that a temporary cluster gets. The others would be checked against production's files.
+fn load(file: Option<&Path>, flags: &[String]) -> Result<Configuration, CliError> {
+    let ParsedFile { mut entries, errors } = config::sources(file, flags)?;
+    let (all, _) = assemble(&entries);
+    entries.retain(|entry| {
+        let (resolved, _) = assemble(std::slice::from_ref(entry));
+        resolved.config.iter().all(|(key, _)| is_kept(key))
+    });
+    config::validated(&entries, errors)?;
+    Ok(all.config)
 }
 
 /// The arguments of a command line after `holdfast drill`.
@@ -276,6 +292,25 @@ mod tests {
                 expected,
                 "{line}"
             );
+        }
+    }
+
+    #[test]
+    fn only_the_settings_of_the_temporary_cluster_are_validated() {
+        let of = |flags: &str| settings(&parse(flags).unwrap());
+        let hadoop = tempfile::tempdir().unwrap();
+        std::fs::write(hadoop.path().join("core-site.xml"), "<unreadable").unwrap();
+        let hdfs = format!(
+            "--set state.checkpoints.dir=hdfs:///checkpoints --set env.hadoop.conf.dir={}",
+            hadoop.path().display()
+        );
+        let values = of(&hdfs).unwrap().remove(0).values;
+        assert!(
+            values.is_set("execution.checkpointing.dir"),
+            "the drill lists it as ignored"
+        );
+        for wrong in ["heartbeat.timeot=5s", "heartbeat.timeout=1ms"] {
+            assert!(of(&format!("{hdfs} --set {wrong}")).is_err(), "{wrong}");
         }
     }
 
