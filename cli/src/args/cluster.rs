@@ -99,9 +99,9 @@ pub struct CoordinatorArgs {
     /// For `drill slow-disk` only: delay every sync of the Raft log by the milliseconds in this file
     #[arg(long, value_name = "FILE", hide = true)]
     pub drill_sync_delay_file: Option<PathBuf>,
-    /// For `drill --job` only
+    /// For `drill` only
     #[command(flatten)]
-    pub fixtures: FixtureFlags,
+    pub drill: DrillFlags,
 }
 
 /// The arguments of `worker`.
@@ -110,14 +110,17 @@ pub struct WorkerArgs {
     /// The configuration
     #[command(flatten)]
     pub process: ProcessArgs,
-    /// For `drill --job` only
+    /// For `drill` only
     #[command(flatten)]
-    pub fixtures: FixtureFlags,
+    pub drill: DrillFlags,
 }
 
-/// The hidden flags with which `drill --job` replaces the connectors of its coordinators and workers.
+/// The hidden flags of a drill's own coordinators and workers.
 #[derive(Debug, Default, Args)]
-pub struct FixtureFlags {
+pub struct DrillFlags {
+    /// Exit once this process is no longer the parent
+    #[arg(long, value_name = "PID", hide = true)]
+    pub drill_parent: Option<u32>,
     /// Read and write all tables as the files of the run in this directory
     #[arg(long, value_name = "DIR", hide = true, requires = "drill_process")]
     pub drill_fixtures: Option<PathBuf>,

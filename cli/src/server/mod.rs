@@ -8,7 +8,7 @@ pub(crate) mod own_address;
 mod restarter;
 mod yarn;
 
-use crate::args::{CoordinatorArgs, FixtureFlags, WorkerArgs};
+use crate::args::{CoordinatorArgs, DrillFlags, WorkerArgs};
 use crate::error::CliError;
 use crate::setup::logging::init_log;
 use crate::setup::signals::stop_signal;
@@ -61,7 +61,7 @@ pub fn coordinator(args: &CoordinatorArgs) -> Result<Exit, CliError> {
     }
     cluster_files::protect_config_file(args.process.config.as_deref());
     let keys = KeyRotation::of(&args.process)?;
-    run(ServerRole::Coordinator, &loaded, &warnings, keys, &args.fixtures)
+    run(ServerRole::Coordinator, &loaded, &warnings, keys, &args.drill)
 }
 
 /// `worker`.
@@ -72,7 +72,7 @@ pub fn worker(args: &WorkerArgs) -> Result<Exit, CliError> {
     let loaded = config::load(args.process.config.as_deref(), &args.process.define)?;
     cluster_files::protect_config_file(args.process.config.as_deref());
     let keys = KeyRotation::of(&args.process)?;
-    run(ServerRole::Worker, &loaded, &[], keys, &args.fixtures)
+    run(ServerRole::Worker, &loaded, &[], keys, &args.drill)
 }
 
 /// Logs the warnings about the settings, and runs until SIGTERM or SIGINT.
@@ -84,7 +84,7 @@ pub(crate) fn run(
     loaded: &Loaded,
     warnings: &[String],
     keys: Option<KeyRotation>,
-    fixtures: &FixtureFlags,
+    drill: &DrillFlags,
 ) -> Result<Exit, CliError> {
     let config = &match holdfast_common::config::yarn::applies(&loaded.config) {
         true => with_container(role, &loaded.config)?,
@@ -122,9 +122,12 @@ pub(crate) fn run(
     if let Some(keys) = keys {
         runtime.spawn(keys.watch());
     }
+    if let Some(parent) = drill.drill_parent {
+        runtime.spawn(restarter::exit_with_parent(parent));
+    }
     let mut shutdown = Box::pin(runtime.block_on(async { stop_signal() })?);
     let outcome = match install_security(config, for_clients, &runtime, &mut shutdown)? {
-        ControlFlow::Continue(()) => runtime.block_on(serve(role, config, fixtures, shutdown)),
+        ControlFlow::Continue(()) => runtime.block_on(serve(role, config, drill, shutdown)),
         ControlFlow::Break(()) => Ok(Exit::Ok),
     };
     // What is left of blocking work (an upload to a storage that does not answer) must not hold the exit up.
@@ -224,7 +227,7 @@ fn raise_open_files() {
 async fn serve(
     role: ServerRole,
     config: &Configuration,
-    fixtures: &FixtureFlags,
+    drill: &DrillFlags,
     mut shutdown: impl Future<Output = ()> + Send + Unpin + 'static,
 ) -> Result<Exit, CliError> {
     reject_second_cluster(config).await?;
@@ -242,7 +245,7 @@ async fn serve(
     if role == ServerRole::Coordinator && config.is_set(options::RAFT_VOTERS.info.key) {
         tokio::spawn(crate::machine::apply_as_voter(config.clone()));
     }
-    let registry = server_connectors(config, fixtures)?;
+    let registry = server_connectors(config, drill)?;
     let clock = Arc::new(SystemClock);
     let random = Arc::new(SystemRandom);
     match role {

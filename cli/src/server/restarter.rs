@@ -1,4 +1,4 @@
-//! Whether something would start this process again. A drill may end it only then.
+//! How a drill ends this process: on a real cluster, only if something would start it again.
 
 use holdfast_common::config::{ConfigError, Configuration, kubernetes, options, yarn};
 use holdfast_local::supervisor::RESTARTER_VARIABLE;
@@ -51,6 +51,15 @@ pub(super) fn allow_drills(config: &Configuration) -> Result<(), ConfigError> {
     });
     faults::enable(check_restart, exit_as_killed);
     Ok(())
+}
+
+/// Nothing else would end the processes of a drill that was killed. The kernel's signal at a parent's death is no alternative,
+/// because it comes when the parent's thread ends.
+pub(super) async fn exit_with_parent(parent: u32) {
+    while parent_id() == parent {
+        tokio::time::sleep(std::time::Duration::from_secs(1)).await;
+    }
+    exit_as_killed();
 }
 
 fn exit_as_killed() {

@@ -6,7 +6,7 @@ pub mod logging;
 pub mod signals;
 pub mod zoo_cfg;
 
-use crate::args::FixtureFlags;
+use crate::args::DrillFlags;
 use crate::error::CliError;
 use holdfast_agent::inspect::ConnectorRegistry;
 use holdfast_common::config::Configuration;
@@ -26,7 +26,7 @@ pub fn connectors(config: &Configuration) -> Arc<dyn ConnectorRegistry> {
 /// If the flags name no run. The process must not go on with the real connectors then.
 pub fn server_connectors(
     config: &Configuration,
-    flags: &FixtureFlags,
+    flags: &DrillFlags,
 ) -> Result<Arc<dyn ConnectorRegistry>, CliError> {
     let real = connectors(config);
     let Some(dir) = &flags.drill_fixtures else {
@@ -46,7 +46,8 @@ mod tests {
     #[test]
     fn a_process_of_a_drill_does_not_start_without_its_run() {
         let dir = tempfile::tempdir().expect("a temporary directory");
-        let flags = FixtureFlags {
+        let flags = DrillFlags {
+            drill_parent: None,
             drill_fixtures: Some(dir.path().to_owned()),
             drill_process: Some("worker-1".to_owned()),
         };

@@ -2,12 +2,13 @@
 //! the release binary.
 
 use anyhow::Result;
+use holdfast_local::pids;
 use serde_json::Value;
 use std::fmt::Write;
 use std::path::Path;
 use test_kit::binary;
 use test_kit::cluster::{Options, with_cluster};
-use test_kit::wait::LATER;
+use test_kit::wait::{LATER, until_true};
 
 /// Sums from Kafka to PostgreSQL. No name under `.invalid` resolves.
 const SCRIPT: &str = "
@@ -82,6 +83,26 @@ fn a_missed_threshold_fails_and_leaves_a_report_and_a_command_that_replays() -> 
     assert_eq!(details["plan"], plan);
     assert!(read("totals.html")?.contains(&format!("Seed: {}.", plan["seed"])));
     Ok(())
+}
+
+#[test]
+fn a_killed_drill_leaves_no_process() -> Result<()> {
+    let home = tempfile::tempdir()?;
+    let mut drill = std::process::Command::new(binary::holdfast()?)
+        .args(["drill", "follower", "--runs", "1000", "--scratch"])
+        .arg(home.path())
+        .spawn()?;
+    let processes = || {
+        let roots = std::fs::read_dir(home.path()).into_iter().flatten().flatten();
+        let of_cluster =
+            |root: std::fs::DirEntry| pids::configured_in(&root.path().join("cluster/conf")).len();
+        roots.map(of_cluster).sum::<usize>()
+    };
+    let started = until_true("the drill's six processes", LATER, || Ok(processes() == 6));
+    drill.kill()?;
+    drill.wait()?;
+    started?;
+    until_true("their exit", LATER, || Ok(processes() == 0))
 }
 
 #[test]

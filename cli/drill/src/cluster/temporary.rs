@@ -92,6 +92,8 @@ impl ClusterRequirements<'_> {
         for spec in &mut prepared.specs {
             // The user's settings include those of the environment, which would bring the dropped ones back.
             spec.inherits_settings = false;
+            spec.extra_args
+                .extend(["--drill-parent".to_owned(), std::process::id().to_string()]);
         }
         Ok(prepared)
     }
