@@ -407,6 +407,23 @@ impl SqlScript {
         failure
     }
 
+    /// A job's error with the files and their lines in the place of `(script lines 3, 25)`, which counts the init files too.
+    pub fn with_file_lines(&self, message: &str) -> String {
+        let place = |number: &str| {
+            let line: u32 = number.trim().parse().ok()?;
+            match &self.part_of(line)?.origin {
+                ScriptOrigin::File(name) => Some(format!("{name}, line {}", self.line_in_file(line))),
+                ScriptOrigin::Typed(_) => None,
+            }
+        };
+        let located = message.split_once("(script line").and_then(|(before, rest)| {
+            let (numbers, after) = rest.trim_start_matches('s').split_once(')')?;
+            let places: Vec<String> = numbers.split(',').map(place).collect::<Option<_>>()?;
+            Some(format!("{before}({}){after}", places.join("; ")))
+        });
+        located.unwrap_or_else(|| message.to_owned())
+    }
+
     /// The position is read from the text, because that is all that Flink's format for REST errors carries.
     fn with_position(&self, message: &str) -> Option<String> {
         let (position, reason) = message.strip_prefix("line ")?.split_once(": ")?;

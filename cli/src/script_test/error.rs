@@ -1,5 +1,6 @@
 //! Why a script cannot be run on its input files.
 
+use crate::client::script::SqlScript;
 use crate::error::CliError;
 use holdfast_fixtures::FixtureError;
 use holdfast_local::exit::Exit;
@@ -20,15 +21,20 @@ pub enum ScriptRunError {
         message: String,
         source: Box<SteppedError>,
     },
-    #[error("job '{name}' has failed: {source}")]
-    Job { name: String, source: Box<SteppedError> },
+    /// `reason` is the text of `source`, with the lines of the user's files.
+    #[error("job '{name}' has failed: {reason}")]
+    Job {
+        name: String,
+        reason: String,
+        source: Box<SteppedError>,
+    },
     #[error("cannot use a temporary directory: {0}")]
     Scratch(#[source] std::io::Error),
 }
 
 impl ScriptRunError {
     /// Of a job with this name.
-    pub(super) fn of_job(name: &str, error: SteppedError) -> Self {
+    pub(super) fn of_job(script: &SqlScript, name: &str, error: SteppedError) -> Self {
         let first: &(dyn Error + 'static) = &error;
         let mut causes = std::iter::successors(Some(first), |cause| (*cause).source());
         let of_files = causes.find_map(|cause| cause.downcast_ref::<FixtureError>());
@@ -40,6 +46,7 @@ impl ScriptRunError {
             Some(message) => Self::JobInput { message, source },
             None => Self::Job {
                 name: name.to_owned(),
+                reason: script.with_file_lines(&source.to_string()),
                 source,
             },
         }

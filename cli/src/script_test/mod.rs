@@ -17,14 +17,14 @@ use crate::client::functions::store_artifact;
 use crate::client::script::SqlScript;
 use crate::client::{catalog, submit};
 use crate::error::CliError;
-use holdfast_common::config::options::{self, PIPELINE_JARS, PLAN_LEVEL, PYTHON_ARCHIVES, PYTHON_FILES};
+use holdfast_common::config::options::{self, PLAN_LEVEL};
 use holdfast_common::config::{Configuration, Scope, canonical_name};
 use holdfast_common::features::FEATURE_LEVEL;
 use holdfast_common::plan_rules::PlanRules;
 use holdfast_dataflow::connector::ConnectorRegistry;
 use holdfast_dataflow::graph::JobGraph;
 use holdfast_dataflow::udf::artifacts_in;
-use holdfast_drill::settings::is_kept;
+use holdfast_drill::settings::{is_kept, isolated};
 use holdfast_fixtures::{FixtureRegistry, FixtureRun};
 use holdfast_runner::{LocalResolver, RunnerConfig};
 use holdfast_sql::{Boundary, JobKind, JobScript, StatementOutline, boundary, outline};
@@ -37,6 +37,8 @@ pub struct PreparedScript {
     pub jobs: Vec<String>,
     /// The plan of each job, as a cluster makes it.
     plans: Vec<JobGraph>,
+    /// The script has `table.dml-sync`, so its jobs do not run side by side in production.
+    is_sequential: bool,
     /// The init files, whose changes of persistent catalogs precede the script's.
     init: SqlScript,
     script: SqlScript,
@@ -57,7 +59,9 @@ pub async fn prepare(
 ) -> Result<PreparedScript, CliError> {
     let base = job_defaults(settings)?;
     let flags: Vec<String> = base.iter().map(|(key, value)| format!("{key}={value}")).collect();
-    let functions = Arc::new(LocalResolver::new(RunnerConfig::from_configuration(settings)?));
+    // The runners get neither the workers' temporary directory nor their Unix user.
+    let runners = RunnerConfig::from_configuration(&isolated(settings)?)?;
+    let functions = Arc::new(LocalResolver::new(runners));
     // An offline script never connects to it.
     let no_cluster = ClusterTarget {
         dir: None,
@@ -93,9 +97,12 @@ pub async fn prepare(
         plan.choose_key_groups();
         plans.push(plan);
     }
+    let waits = |job: &JobScript| job.kind == JobKind::Insert { waits: true };
+    let is_sequential = script.analyzed.jobs().any(waits);
     Ok(PreparedScript {
         jobs,
         plans,
+        is_sequential,
         init,
         script,
         connectors,
@@ -139,13 +146,10 @@ impl PreparedScript {
     }
 }
 
-/// Whether a job setting may point at production's state. The files of functions are only read, and a job needs them.
+/// Whether a job setting may point at production's state.
 fn names_stored_state(key: &str) -> bool {
     let key = canonical_name(key);
-    let names_code = [&PIPELINE_JARS, &PYTHON_FILES, &PYTHON_ARCHIVES]
-        .iter()
-        .any(|option| option.info.key == key);
-    options::lookup(key).is_some_and(|info| info.scope == Scope::Job) && !is_kept(key) && !names_code
+    options::lookup(key).is_some_and(|info| info.scope == Scope::Job) && !is_kept(key)
 }
 
 /// What a cluster with these settings plans a new job with.

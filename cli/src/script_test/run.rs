@@ -116,17 +116,20 @@ impl PreparedScript {
         let scratch = scratch_dir()?;
         let input_dir = writable_input(input, scratch.path())?;
         let fixtures = FixtureRun::create(scratch.path(), &input_dir)?;
-        let mut jobs = Vec::new();
-        for (index, plan) in self.plans.iter().enumerate() {
+        let mut finished = BTreeMap::new();
+        for &index in &input.job_order {
+            let plan = &self.plans[index];
             let feeds = feeds(plan, &input_dir)?;
             let ran = with_slot_stack(|| self.run_job(index, feeds, &fixtures, conditions)).flatten();
-            jobs.push(ran.map_err(|error| ScriptRunError::of_job(&plan.name, error))?);
+            let job = ran.map_err(|error| ScriptRunError::of_job(&self.script, &plan.name, error))?;
+            finished.insert(index, job);
             for (_, sink) in plan.sinks() {
                 if input.chained.iter().any(|table| table.name == sink.name) {
                     write_as_input(&input_dir, sink, &fixtures)?;
                 }
             }
         }
+        let jobs: Vec<FinishedJob> = finished.into_values().collect();
         let mut sinks = Vec::new();
         for table in self.sinks() {
             let of_jobs = self.plans.iter().zip(&jobs);

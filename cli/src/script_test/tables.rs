@@ -14,8 +14,10 @@ pub struct InputFolder {
     scanned_rows: BTreeMap<String, usize>,
     /// The files of all tables, also of those that are looked up.
     pub(super) files: BTreeSet<PathBuf>,
-    /// The sinks that a later job reads, and that have no input file.
+    /// The sinks that another job reads, and that have no input file.
     pub(super) chained: Vec<TableSpec>,
+    /// The indexes of the jobs, in the order in which they run.
+    pub(super) job_order: Vec<usize>,
 }
 
 impl InputFolder {
@@ -47,13 +49,16 @@ impl PreparedScript {
             scanned_rows: BTreeMap::new(),
             files: BTreeSet::new(),
             chained: Vec::new(),
+            job_order: Vec::new(),
         };
+        let mut writers = vec![BTreeSet::new(); self.plans.len()];
         for (index, plan) in self.plans.iter().enumerate() {
             for table in read_tables(plan) {
                 let Some(rows) = read_input(dir, table)? else {
-                    let mut earlier = self.plans[..index].iter().flat_map(JobGraph::sinks);
-                    let written = earlier.find(|(_, sink)| sink.name == table.name);
-                    input.chained.extend(written.map(|(_, sink)| sink.clone()));
+                    for (writer, sink) in self.writers_for(index, table) {
+                        writers[index].insert(writer);
+                        input.chained.push(sink.clone());
+                    }
                     continue;
                 };
                 if sources(plan).any(|source| source.table.name == table.name) {
@@ -62,8 +67,33 @@ impl PreparedScript {
                 input.files.insert(rows.path);
             }
         }
+        input.job_order = writers_first(&writers);
         Ok(input)
     }
+
+    /// The other jobs whose rows the job `reader` finds in a table, each with its sink.
+    fn writers_for(&self, reader: usize, table: &TableSpec) -> Vec<(usize, &TableSpec)> {
+        let mut writers = Vec::new();
+        for (index, plan) in self.plans.iter().enumerate() {
+            if index < reader || (index > reader && !self.is_sequential) {
+                let sink = plan.sinks().find(|(_, sink)| sink.name == table.name);
+                writers.extend(sink.map(|(_, sink)| (index, sink)));
+            }
+        }
+        writers
+    }
+}
+
+/// The jobs in the script's order, except that each follows its `writers`. A cycle begins with its first job.
+fn writers_first(writers: &[BTreeSet<usize>]) -> Vec<usize> {
+    let mut waiting: Vec<usize> = (0..writers.len()).collect();
+    let mut order = Vec::new();
+    while !waiting.is_empty() {
+        let is_ready = |job: &usize| !waiting.iter().any(|other| writers[*job].contains(other));
+        let next = waiting.iter().position(is_ready).unwrap_or(0);
+        order.push(waiting.remove(next));
+    }
+    order
 }
 
 fn operators(plan: &JobGraph) -> impl Iterator<Item = &OperatorSpec> {

@@ -187,6 +187,20 @@ fn a_jobs_error_fails_its_test_and_wrong_files_are_invalid() -> Result<()> {
 }
 
 #[test]
+fn a_jobs_error_names_the_line_in_its_own_file() -> Result<()> {
+    let tables =
+        "CREATE TABLE texts (v STRING) WITH (KAFKA);\n\nCREATE TABLE numbers (n INT) WITH (KAFKA);\n";
+    let script = "INSERT INTO numbers\nVALUES (1);\nINSERT INTO numbers SELECT CAST(v AS INT) FROM texts;";
+    let project = TestProject::with(&[
+        ("tables.sql", tables),
+        ("job.sql", script),
+        ("t/texts.csv", "v\nseven\n"),
+    ])?;
+    let said = project.run("test job.sql t --init tables.sql --record")?;
+    said.expect_code(1)?.expect_text("(job.sql, line 3)")
+}
+
+#[test]
 fn mini_batches_and_held_sinks_deliver_all_of_a_large_input() -> Result<()> {
     let script = "SET 'table.exec.mini-batch.enabled' = 'true'; SET 'table.exec.mini-batch.size' = '700';
         SET 'table.exec.mini-batch.allow-latency' = '1 h'; SET 'parallelism.default' = '4';
@@ -238,6 +252,22 @@ fn a_later_job_reads_what_an_earlier_one_wrote_in_its_order() -> Result<()> {
         ),
     ])?;
     project.run("test job.sql t")?.expect_code(0)?;
+    Ok(())
+}
+
+#[test]
+fn a_job_reads_the_rows_of_all_writers_unless_the_script_orders_its_jobs() -> Result<()> {
+    let script = "CREATE TABLE a (k INT) WITH (KAFKA); CREATE TABLE merged (k INT) WITH (KAFKA);
+        CREATE TABLE b (k INT) WITH (KAFKA);
+        INSERT INTO merged SELECT k FROM a; INSERT INTO b SELECT k FROM merged; INSERT INTO merged SELECT k + 1 FROM a;";
+    for (waits, rows) in [(false, "k\n1\n2\n"), (true, "k\n1\n")] {
+        let project = TestProject::with(&[
+            ("job.sql", &format!("SET 'table.dml-sync' = '{waits}'; {script}")),
+            ("t/a.csv", "k\n1\n"),
+            ("t/expected/b.csv", rows),
+        ])?;
+        project.run("test job.sql t")?.expect_code(0)?;
+    }
     Ok(())
 }
 
