@@ -41,6 +41,10 @@ impl DrillSession {
             )
         });
         let mut timestamps = events::timestamps(&events, self.time.to_unix(at), cases::hits_leader(case));
+        // Whether a partition hits the leader depends on its victim.
+        if cases::is_partition(case) && timestamps.elected.is_some() {
+            timestamps = events::timestamps(&events, self.time.to_unix(at), true);
+        }
         // What counts after the loss of a machine is when the other workers have found the new leader.
         if let (DrillCase::Machine, Some(healed)) = (case, healed) {
             let mut during = events.clone();
