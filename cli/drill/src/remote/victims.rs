@@ -1,6 +1,7 @@
 //! Which processes of a real cluster a planned fault hits, and what each does to itself. Pure.
 
 use crate::cases::DrillCase;
+use crate::partition::pick;
 use crate::plan::PlannedFault;
 use holdfast_rest::model::FaultEffect::{Cut, Exit, HoldReceived, HoldSent, Isolation, Silence};
 use holdfast_rest::model::FaultProcess::{Coordinator, Worker};
@@ -26,11 +27,6 @@ pub enum MissingVictim {
     Unsupported,
 }
 
-fn pick<T: Clone>(candidates: &[T], number: u64) -> Option<T> {
-    let index = number.checked_rem(candidates.len() as u64)?;
-    candidates.get(index as usize).cloned()
-}
-
 impl VictimCandidates {
     /// The request for a fault. A lost worker stays away for `heartbeat_timeout_ms` more than planned, so that the leader gives
     /// it up, unless recent pauses have made its timeout grow.
@@ -43,9 +39,14 @@ impl VictimCandidates {
         heartbeat_timeout_ms: u64,
     ) -> Result<FaultRequest, MissingVictim> {
         let leader = Coordinator(self.leader);
-        let follower = |number| pick(&self.followers, number).ok_or(MissingVictim::Follower);
+        let follower = |number| {
+            pick(&self.followers, number)
+                .copied()
+                .ok_or(MissingVictim::Follower)
+        };
         let worker = |number| {
             pick(&self.workers, number)
+                .cloned()
                 .map(Worker)
                 .ok_or(MissingVictim::Worker)
         };
