@@ -22,7 +22,7 @@ use tempfile::TempDir;
 
 /// The name of this process for the replaced connectors.
 pub(super) const PROCESS: &str = "test";
-/// A step costs some 50 µs, and a round trip to each function's runner. Larger inputs arrive in batches.
+/// A step costs some 0.2 ms, and a round trip to each function's runner. Larger inputs arrive in batches.
 const STEPS_MAX: usize = 10_000;
 /// How far the clock moves at a time while a generated table waits for its rate limit.
 const TICK_MS: u64 = 1000;
