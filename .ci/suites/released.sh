@@ -21,8 +21,8 @@ open_archives() {
     WAYS=$1 .ci/isolated tests/released/open.sh "$holdfast" "${@:2}" | grep .
 }
 
-# check_stored COMMIT... : opens these archives also without a command. At most two of the large ones, from 0.3.0 on, are open at
-# a time. With more on two slow cores, a leader gets too little CPU time to restore a savepoint within a request's deadline.
+# check_stored COMMIT... : opens these archives also without a command. The large ones, from 0.3.0 on, are opened one at a
+# time. With more on two slow cores, a generator can end before its job's first checkpoint.
 check_stored() {
     if ! .ci/isolated --check; then
         skip "released: archives, plans and interfaces" "they need root or user namespaces"
@@ -30,8 +30,8 @@ check_stored() {
     fi
     # Alone, because its shortest generator ends 30 s after the start, and all its jobs need a checkpoint by then.
     step "released: the later archive of 0.1.0" open_archives newest c9aec77
-    step "released: archives from 0.3.0 on" open_archives newest 2a39e18 2bc2c7e 2c6ca23 &
     {
+        step "released: archives from 0.3.0 on" open_archives newest 2a39e18 2bc2c7e 2c6ca23
         step "released: recovery from backups" open_archives recover 2bc2c7e 2c6ca23
         step "released: archives without a command" open_archives floor "$@"
     } &

@@ -10,7 +10,7 @@ import urllib.error
 import urllib.request
 from collections.abc import Callable, Mapping
 from pathlib import Path
-from typing import Any
+from typing import Any, NoReturn
 
 # Seconds for the jobs of one archive. A quiet machine needs a quarter of that.
 TIMEOUT = 360
@@ -165,6 +165,12 @@ def await_checkpoints(jobs: Jobs, has_new: Callable[[str], bool]) -> Jobs:
     return ready
 
 
+def repeat_run(name: str) -> NoReturn:
+    """A job that finishes before the kill has done nothing wrong, but has not shown that it can restore."""
+    print(f"job {name} has finished before the kill", file=sys.stderr)
+    sys.exit(os.EX_TEMPFAIL)
+
+
 def kill_and_restore(binary: str, jobs: Jobs, stored: set[str], while_down: Callable[[], None]) -> None:
     """Kills each job once it has a checkpoint that is not among the `stored` manifests, and checks that it restores such a one.
     At the newest feature level, its manifest must name the binary's version. `while_down` runs after the last kill.
@@ -182,9 +188,12 @@ def kill_and_restore(binary: str, jobs: Jobs, stored: set[str], while_down: Call
         newest = {job: latest(job, "completed") for job in ready.values()}
         states = {job["jid"]: job["state"] for job in ask("/jobs/overview")["jobs"]}
         kill()
+        killed_ms = time.time() * 1000
         for name, job in ready.items():
-            if states[job] in ENDED or newest[job]["is_final"]:
-                sys.exit(f"FAILED: job {name} has ended before the kill")
+            if states[job] == "FINISHED" or newest[job]["is_final"]:
+                repeat_run(name)
+            if states[job] in ENDED:
+                sys.exit(f"FAILED: job {name} is {states[job]} before the kill")
         if view["feature_level"] == view["supported_feature_level"]:
             version = view["version"].encode()
             for path in filter(is_new, manifests()):
@@ -195,7 +204,18 @@ def kill_and_restore(binary: str, jobs: Jobs, stored: set[str], while_down: Call
         if ready == waiting:
             while_down()
         run(binary, "up", "--detach")
-        wait_for_all(ready, "restore of the new checkpoint", lambda job: latest(job, "restored")["id"] >= newest[job]["id"])
+
+        def has_restored(job: str) -> bool:
+            """A job can finish between the last question and the kill. It then has no later attempt."""
+            is_finished = state(job) == "FINISHED"
+            restored = latest(job, "restored")
+            if restored["id"] >= newest[job]["id"]:
+                return True
+            if is_finished and restored.get("restore_timestamp", killed_ms) < killed_ms:
+                repeat_run(next(name for name in ready if ready[name] == job))
+            return False
+
+        wait_for_all(ready, "restore of the new checkpoint", has_restored)
         return {name: job for name, job in waiting.items() if name not in ready}
 
     while jobs:
