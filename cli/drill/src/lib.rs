@@ -16,6 +16,7 @@ mod fill;
 pub mod format;
 pub mod html;
 mod job;
+mod job_state;
 mod kv_probe;
 pub mod own_job;
 mod partition;

@@ -46,7 +46,7 @@ impl PlannedFault {
     }
 }
 
-/// Why a file is no plan.
+/// Why a file is not a valid plan.
 #[derive(Debug, thiserror::Error)]
 pub enum InvalidPlan {
     #[error(transparent)]
@@ -92,7 +92,7 @@ impl DrillPlan {
     /// Reads the content of a plan file.
     ///
     /// # Errors
-    /// If it is no plan, has no fault, or has an absurd time.
+    /// If it is not a plan, has no fault, or has an absurd time.
     pub fn from_json(bytes: &[u8]) -> Result<Self, InvalidPlan> {
         let plan: Self = serde_json::from_str(&decode(bytes)?)?;
         if plan.faults.is_empty() {

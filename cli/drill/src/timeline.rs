@@ -37,20 +37,35 @@ pub struct FaultRecord {
     pub restarts: u32,
 }
 
-impl DrillTimeline {
-    /// The longest time between two completed checkpoints of any one job that overlaps `from_ms..to_ms`.
+impl FaultRecord {
+    /// A fault that begins now, before anything is known about its effects.
     #[must_use]
-    pub fn commit_gap_ms(&self, from_ms: u64, to_ms: u64) -> Option<u64> {
-        let jobs = self.commits_ms.iter();
-        jobs.filter_map(|commits| longest_gap_ms(commits, from_ms, to_ms))
-            .max()
+    pub fn unmeasured(case: DrillCase, now_ms: u64) -> Self {
+        Self {
+            case,
+            victims: Vec::new(),
+            start_ms: now_ms,
+            end_ms: now_ms,
+            has_hit_job: false,
+            refusal: None,
+            commit_gap_ms: None,
+            recovery_ms: None,
+            restarts: 0,
+        }
     }
+}
+
+/// The longest time between two completed checkpoints of any one job that overlaps `from_ms..to_ms`.
+#[must_use]
+pub fn commit_gap_ms(commits_ms: &[Vec<u64>], from_ms: u64, to_ms: u64) -> Option<u64> {
+    let jobs = commits_ms.iter();
+    jobs.filter_map(|commits| longest_gap_ms(commits, from_ms, to_ms))
+        .max()
 }
 
 /// The longest time between two neighbours of the ascending `times_ms` that overlaps `from_ms..to_ms`. If the times end before
 /// `to_ms`, the time since the last one counts as well. `None` without a time up to `to_ms`.
-#[must_use]
-pub fn longest_gap_ms(times_ms: &[u64], from_ms: u64, to_ms: u64) -> Option<u64> {
+fn longest_gap_ms(times_ms: &[u64], from_ms: u64, to_ms: u64) -> Option<u64> {
     times_ms.first().filter(|first| **first <= to_ms)?;
     let times = times_ms.iter().map(|time| time.cast_signed());
     let (begin, end) = longest_gap(times, from_ms.cast_signed(), to_ms.cast_signed());
@@ -87,21 +102,18 @@ mod tests {
                 times.sort_unstable();
                 times
             };
-            let timeline = DrillTimeline {
-                commits_ms: vec![commits(), commits()],
-                ..DrillTimeline::default()
-            };
+            let commits_ms = [commits(), commits()];
             let from = stream.below(100);
             let to = stream.between(from + 1, 100);
             let gap_at = |times: &[u64], moment: u64| {
                 let next = times.partition_point(|time| *time <= moment);
                 times[next] - times[next - 1]
             };
-            let jobs = timeline.commits_ms.iter();
+            let jobs = commits_ms.iter();
             let longest = jobs
                 .flat_map(|times| (from..to).map(|moment| gap_at(times, moment)))
                 .max();
-            assert_eq!(timeline.commit_gap_ms(from, to), longest, "seed {seed}");
+            assert_eq!(commit_gap_ms(&commits_ms, from, to), longest, "seed {seed}");
         }
     }
 }

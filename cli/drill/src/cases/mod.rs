@@ -121,7 +121,7 @@ pub const ALL: [DrillCase; 23] = [
     DrillCase::SlowWorker,
 ];
 
-/// Whether a case that is no group can run on a target.
+/// Whether a single case can run on a target.
 #[must_use]
 pub fn applies(case: DrillCase, target: CaseTarget) -> bool {
     match target {

@@ -351,24 +351,6 @@ pub fn new_request_id() -> String {
     format!("drill-{:032x}", SystemRandom.next_u128())
 }
 
-/// Checks that a job and all its tasks run.
-///
-/// # Errors
-/// If they do not.
-pub fn running(job: &JobDetails) -> Result<(), NotSteady> {
-    let tasks = job.vertices.iter().flat_map(|vertex| &vertex.subtasks);
-    let waiting = tasks
-        .filter(|task| task.status != "RUNNING" && task.status != "FINISHED")
-        .count();
-    if job.state == "RUNNING" && waiting == 0 && !job.vertices.is_empty() {
-        return Ok(());
-    }
-    Err(NotSteady::JobNotRunning {
-        state: job.state.clone(),
-        tasks: waiting,
-    })
-}
-
 /// A setting as `/jobmanager/config` shows it.
 #[derive(Deserialize)]
 struct ClusterSetting {

@@ -3,12 +3,13 @@
 
 use super::JobDrillOptions;
 use super::input::{InputPace, ReleasedInput};
-use super::jobs::{DrilledJobs, JobsObservation, tasks};
+use super::jobs::{DrilledJobs, JobsObservation};
 use crate::cases::{self, DrillCase};
-use crate::cluster::{DrillCluster, running};
+use crate::cluster::DrillCluster;
 use crate::fault::{self, PreparedFault};
+use crate::job_state::{running, tasks};
 use crate::plan::PlannedFault;
-use crate::timeline::{FaultRecord, longest_gap_ms};
+use crate::timeline::{FaultRecord, commit_gap_ms};
 use crate::{DrillError, NotSteady};
 use holdfast_fixtures::FixtureRun;
 use holdfast_local::files::ProcessEntry;
@@ -132,17 +133,7 @@ impl<'a> FaultSequence<'a> {
             .wait_for("a steady state", async |seen| all_running(seen))
             .await?;
         let start_ms = self.jobs.now_ms();
-        let record = records.push_mut(FaultRecord {
-            case,
-            victims: Vec::new(),
-            start_ms,
-            end_ms: start_ms,
-            has_hit_job: false,
-            refusal: None,
-            commit_gap_ms: None,
-            recovery_ms: None,
-            restarts: 0,
-        });
+        let record = records.push_mut(FaultRecord::unmeasured(case, start_ms));
         if before.unfinished().next().is_none() {
             record.refusal = Some("the job had finished before the end of its input".to_owned());
             return Ok(());
@@ -181,10 +172,7 @@ impl<'a> FaultSequence<'a> {
         record.restarts = attempts.get().saturating_sub(before.attempts());
         let ((settled_ms, recovered_ms), after) = recovered?;
         let commits = self.jobs.expected_commits_ms(&after);
-        let gaps = commits
-            .iter()
-            .filter_map(|commits| longest_gap_ms(commits, start_ms, settled_ms));
-        record.commit_gap_ms = gaps.max();
+        record.commit_gap_ms = commit_gap_ms(&commits, start_ms, settled_ms);
         record.recovery_ms = Some(recovered_ms - start_ms);
         Ok(())
     }
@@ -265,7 +253,7 @@ impl<'a> FaultSequence<'a> {
     }
 }
 
-/// The workers that run one of these tasks. A subtask without input finishes at once, and its worker is no victim.
+/// The workers that run one of these tasks. A subtask without input finishes at once, and its worker is not a candidate.
 fn workers_of<'a>(tasks: impl Iterator<Item = &'a SubtaskInfo>) -> BTreeSet<&'a str> {
     let running = tasks.filter(|task| task.status == "RUNNING");
     running.map(|task| task.taskmanager_id.as_str()).collect()

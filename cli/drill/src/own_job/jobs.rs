@@ -2,19 +2,18 @@
 
 use crate::checkpoints::CompletedCheckpoints;
 use crate::cluster::{DrillCluster, POLL_INTERVAL, RECOVERY_TIMEOUT};
+use crate::job_state::{self, checkpoint_interval_ms, is_finished, tasks};
 use crate::{DrillError, NotSteady};
 use holdfast_common::config::options;
 use holdfast_local::time::Timebase;
 use holdfast_rest::client::RestRequest;
-use holdfast_rest::model::{CheckpointConfigInfo, ClusterInfo, JobDetails, SubtaskInfo};
+use holdfast_rest::model::{CheckpointConfigInfo, ClusterInfo, JobDetails};
 use std::convert::Infallible;
 use std::time::Duration;
 use tokio::time::{Instant, sleep};
 
 /// A job that restarts so often while no fault is injected has an error of its own.
 const RESTARTS_MAX: u32 = 6;
-/// The damaged objects that an error names.
-const OBJECTS_MAX: usize = 3;
 
 /// The jobs of the drilled script. Its clock is the drill's: milliseconds since their submission.
 pub struct DrilledJobs<'a> {
@@ -52,15 +51,6 @@ impl JobsObservation {
     }
 }
 
-/// The subtasks of all vertices.
-pub fn tasks(job: &JobDetails) -> impl Iterator<Item = &SubtaskInfo> {
-    job.vertices.iter().flat_map(|vertex| &vertex.subtasks)
-}
-
-fn is_finished(job: &JobDetails) -> bool {
-    job.state == "FINISHED"
-}
-
 impl<'a> DrilledJobs<'a> {
     /// Looks up jobs that were just submitted.
     ///
@@ -73,14 +63,10 @@ impl<'a> DrilledJobs<'a> {
             let request = RestRequest::get(format!("/v1/jobs/{id}/checkpoints/config"));
             let config: CheckpointConfigInfo = cluster.read(&request).await?;
             let details = cluster.job(&id).await?;
-            let interval_ms = match config.interval {
-                0 => 0,
-                interval_ms => interval_ms.max(config.min_pause),
-            };
             jobs.push(DrilledJob {
                 id,
                 parallelism: details.parallelism,
-                interval: Duration::from_millis(interval_ms),
+                interval: Duration::from_millis(checkpoint_interval_ms(&config)),
                 completed: CompletedCheckpoints::default(),
             });
         }
@@ -237,27 +223,14 @@ impl<'a> DrilledJobs<'a> {
             let exception = self.cluster.exception(&job.jid).await;
             exception.unwrap_or_else(|| "it has no exception".to_owned())
         };
-        let (condition, error) = if let Some(blocked) = &job.blocked {
-            (format!("is blocked {}", blocked.cause()), blocked.error.clone())
-        } else if let Some(damage) = &job.damage {
-            (
-                "cannot restore".to_owned(),
-                format!("it {}", damage.summary(OBJECTS_MAX)),
-            )
-        } else if matches!(job.state.as_str(), "FAILED" | "CANCELED") {
-            (format!("is {}", job.state), exception().await)
-        } else if job.attempt >= first_attempt + RESTARTS_MAX {
-            (
-                format!("has restarted {RESTARTS_MAX} times in a row"),
-                exception().await,
-            )
-        } else {
+        job_state::check_alive(job, &exception).await?;
+        if job.attempt < first_attempt + RESTARTS_MAX {
             return Ok(());
-        };
+        }
         Err(DrillError::JobFailed {
             name: job.name.clone(),
-            condition,
-            error,
+            condition: format!("has restarted {RESTARTS_MAX} times in a row"),
+            error: exception().await,
         })
     }
 }

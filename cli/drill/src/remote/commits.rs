@@ -1,7 +1,7 @@
 //! A watched job's completed checkpoints, and the gaps between them. Times are the cluster's Unix milliseconds. Pure.
 //!
 //! REST lists only the last ten checkpoints, and a fault may hide the cluster for longer. The time across missed checkpoints
-//! is no gap.
+//! does not count as a gap.
 
 use holdfast_rest::model::CheckpointStatistics;
 use std::collections::{BTreeMap, BTreeSet};

@@ -6,8 +6,9 @@ mod commits;
 mod victims;
 mod watched;
 
-use crate::cases::{self, CaseTarget, DrillCase};
+use crate::cases::{self, CaseTarget};
 use crate::cluster::effective_settings;
+use crate::job_state::check_alive;
 use crate::own_job::progress_line;
 use crate::plan::{DrillPlan, PlannedFault};
 use crate::timeline::{DrillTimeline, FaultRecord};
@@ -18,7 +19,7 @@ use holdfast_local::Console;
 use holdfast_local::exit::Exit;
 use holdfast_rest::client::{Idempotency, Method, RestClient, RestError, RestRequest, StatusCode, encode};
 use holdfast_rest::model::{
-    BlocklistInfo, ClusterInfo, FAULTS_PATH, FaultEffect, FaultInfo, FaultProcess, FaultRequest, JobDetails,
+    BlocklistInfo, ClusterInfo, FAULTS_PATH, FaultEffect, FaultInfo, FaultProcess, FaultRequest,
 };
 use std::time::Duration;
 use tokio::sync::watch;
@@ -151,32 +152,28 @@ impl<'a> RemoteDrill<'a> {
             },
             WaitFailure::Ended(error) => error,
         })?;
-        let mut record = unmeasured(planned.case, self.cluster.now_ms() - self.cluster.began_ms);
-        let request = match before.unfinished().next() {
-            Some(_) => candidates
-                .request(planned, self.heartbeat_timeout_ms)
-                .map_err(|missing| missing.to_string()),
-            None => Err("the job has finished".to_owned()),
+        let mut record = FaultRecord::unmeasured(planned.case, self.cluster.now_ms() - self.cluster.began_ms);
+        let mut refuse = |record: FaultRecord, reason: String| {
+            records.push(FaultRecord {
+                refusal: Some(reason),
+                ..record
+            });
+            Ok(None)
         };
-        record.victims.extend(
-            request
-                .iter()
-                .flat_map(|request| &request.victims)
-                .map(|victim| victim.process.to_string()),
-        );
-        let accepted = match request {
-            Ok(request) => self.send(&request).await?.map(|fault| (request, fault)),
-            Err(reason) => Err(reason),
+        if before.unfinished().next().is_none() {
+            return refuse(record, "the job has finished".to_owned());
+        }
+        let request = match candidates.request(planned, self.heartbeat_timeout_ms) {
+            Ok(request) => request,
+            Err(missing) => return refuse(record, missing.to_string()),
         };
-        let (request, fault) = match accepted {
-            Ok(accepted) => accepted,
-            Err(reason) => {
-                records.push(FaultRecord {
-                    refusal: Some(reason),
-                    ..record
-                });
-                return Ok(None);
-            }
+        record.victims = Vec::from_iter(request.victims.iter().map(|victim| victim.process.to_string()));
+        let fault = match self.send(&request).await {
+            Err(RestError::Rejected {
+                status: StatusCode::CONFLICT | StatusCode::BAD_REQUEST,
+                message,
+            }) => return refuse(record, message),
+            accepted => accepted?,
         };
         record.start_ms = fault.start_time.saturating_sub(self.cluster.began_ms);
         record.end_ms = fault.end_time.saturating_sub(self.cluster.began_ms);
@@ -192,8 +189,7 @@ impl<'a> RemoteDrill<'a> {
             .await
     }
 
-    /// The accepted fault, or the leader's reason to refuse it.
-    async fn send(&self, request: &FaultRequest) -> Result<Result<FaultInfo, String>, RestError> {
+    async fn send(&self, request: &FaultRequest) -> Result<FaultInfo, RestError> {
         let call = RestRequest::new(
             Method::POST,
             format!("/v1{FAULTS_PATH}"),
@@ -201,14 +197,7 @@ impl<'a> RemoteDrill<'a> {
         )
         .header("content-type", "application/json")
         .body(serde_json::to_vec(request)?);
-        match self.options.client.read(&call).await {
-            Ok(fault) => Ok(Ok(fault)),
-            Err(RestError::Rejected {
-                status: StatusCode::CONFLICT | StatusCode::BAD_REQUEST,
-                message,
-            }) => Ok(Err(message)),
-            Err(error) => Err(error),
-        }
+        self.options.client.read(&call).await
     }
 
     /// Waits until the cluster is as healthy as before and the jobs commit, and completes the record.
@@ -307,10 +296,10 @@ impl<'a> RemoteDrill<'a> {
         loop {
             let reason = match self.cluster.observe().await {
                 Ok(seen) => {
-                    seen.jobs
-                        .iter()
-                        .try_for_each(check_alive)
-                        .map_err(WaitFailure::Ended)?;
+                    for job in &seen.jobs {
+                        let advice = async || format!("see `holdfast job {}`", job.jid);
+                        check_alive(job, advice).await.map_err(WaitFailure::Ended)?;
+                    }
                     match check(&self.cluster, &seen) {
                         Ok(found) => return Ok((found, seen)),
                         Err(reason) => reason,
@@ -336,41 +325,6 @@ impl<'a> RemoteDrill<'a> {
 /// The longest gap, if all are known.
 fn longest_known(gaps_ms: impl Iterator<Item = Option<u64>>) -> Option<u64> {
     gaps_ms.collect::<Option<Vec<u64>>>()?.into_iter().max()
-}
-
-fn unmeasured(case: DrillCase, now_ms: u64) -> FaultRecord {
-    FaultRecord {
-        case,
-        victims: Vec::new(),
-        start_ms: now_ms,
-        end_ms: now_ms,
-        has_hit_job: false,
-        refusal: None,
-        commit_gap_ms: None,
-        recovery_ms: None,
-        restarts: 0,
-    }
-}
-
-/// Ends the drill when a watched job will not run again by itself.
-fn check_alive(job: &JobDetails) -> Result<(), DrillError> {
-    let (condition, error) = match &job.blocked {
-        Some(blocked) => (format!("is blocked {}", blocked.cause()), blocked.error.clone()),
-        None if job.damage.is_some() => (
-            "cannot restore".to_owned(),
-            format!("see `holdfast job {}`", job.jid),
-        ),
-        None if matches!(job.state.as_str(), "FAILED" | "CANCELED") => (
-            format!("is {}", job.state),
-            format!("see `holdfast job {}`", job.jid),
-        ),
-        None => return Ok(()),
-    };
-    Err(DrillError::JobFailed {
-        name: job.name.clone(),
-        condition,
-        error,
-    })
 }
 
 /// Whether the victims are back. A restarted worker may have another name, so workers are counted.

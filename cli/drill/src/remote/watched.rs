@@ -2,7 +2,7 @@
 
 use super::commits::CommitHistory;
 use super::victims::VictimCandidates;
-use crate::cluster::running;
+use crate::job_state::{checkpoint_interval_ms, is_finished, running, tasks};
 use crate::{DrillError, NotSteady};
 use holdfast_common::clock::millis;
 use holdfast_rest::client::{RestClient, RestError, RestRequest};
@@ -64,11 +64,7 @@ impl<'a> WatchedCluster<'a> {
                 let config: CheckpointConfigInfo = client.read(&request).await?;
                 jobs.push(WatchedJob {
                     id: summary.jid.clone(),
-                    interval_ms: if config.interval == 0 {
-                        0
-                    } else {
-                        config.interval.max(config.min_pause)
-                    },
+                    interval_ms: checkpoint_interval_ms(&config),
                     commits: CommitHistory::default(),
                 });
             }
@@ -161,10 +157,6 @@ impl WatchedJob {
     }
 }
 
-fn is_finished(job: &JobDetails) -> bool {
-    job.state == "FINISHED"
-}
-
 impl ClusterObservation {
     pub fn unfinished(&self) -> impl Iterator<Item = &JobDetails> {
         self.jobs.iter().filter(|job| !is_finished(job))
@@ -200,10 +192,7 @@ impl ClusterObservation {
         let members = self.view.coordinators.iter();
         let followers =
             members.filter(|member| member.role == "follower" && member.responding != Some(false));
-        let tasks = self
-            .unfinished()
-            .flat_map(|job| &job.vertices)
-            .flat_map(|vertex| &vertex.subtasks);
+        let tasks = self.unfinished().flat_map(tasks);
         let workers: BTreeSet<String> = tasks.map(|task| task.taskmanager_id.clone()).collect();
         Ok(VictimCandidates {
             leader,

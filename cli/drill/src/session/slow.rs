@@ -2,9 +2,10 @@
 
 use super::measure::usual_latency;
 use super::{BEFORE_US, DrillSession};
-use crate::cluster::{POLL_INTERVAL, running};
+use crate::cluster::POLL_INTERVAL;
 use crate::events;
 use crate::job::WORK_PER_MARK;
+use crate::job_state::running;
 use crate::slowdown::{self, DrillThroughput, Slowdown, SlowdownMeasurement};
 use holdfast_local::files::ProcessEntry;
 use holdfast_local::time::millis;

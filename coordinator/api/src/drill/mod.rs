@@ -189,7 +189,8 @@ impl ApprovedFault<'_> {
                     .members()
                     .into_iter()
                     .find(|member| member.id == NodeId(*id));
-                let member = member.ok_or_else(|| FaultOrderError::Refused("it is no member".to_owned()))?;
+                let member =
+                    member.ok_or_else(|| FaultOrderError::Refused("it is not a member".to_owned()))?;
                 self.send(
                     &member,
                     self.order(Some(victim.effect), is_dry_run),
