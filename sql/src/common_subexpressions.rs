@@ -15,9 +15,22 @@ use holdfast_functions::BoundFunction;
 use holdfast_functions::evaluate::{ExprInput, FactoredExpr};
 use holdfast_functions::nondeterministic::NonDeterministic;
 use holdfast_functions::operators::logic;
+use holdfast_functions::scalar::json;
 use holdfast_functions::typing::fallible;
+use std::borrow::Cow;
 use std::collections::{HashMap, HashSet};
 use std::sync::Arc;
+
+/// The form of an expression to factor. The parsing of a JSON document is a subexpression in it, so that paths share it.
+pub(crate) fn shareable(expr: &Expr) -> Cow<'_, Expr> {
+    if !expr.exists(|node| Ok(json::is_path_call(node))).unwrap_or(false) {
+        return Cow::Borrowed(expr);
+    }
+    let indexed = expr
+        .clone()
+        .transform_up(|node| Ok(Transformed::yes(json::with_indexed_document(node))));
+    indexed.map_or(Cow::Borrowed(expr), |indexed| Cow::Owned(indexed.data))
+}
 
 /// Finds the common subexpressions of some expressions, and compiles each once.
 pub(crate) struct Factoring<'a> {

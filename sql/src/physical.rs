@@ -1,7 +1,7 @@
 //! Compiles bound expressions for [`evaluate`], and picks the kernels that replace DataFusion's.
 
 use crate::columns;
-use crate::common_subexpressions::Factoring;
+use crate::common_subexpressions::{Factoring, shareable};
 use crate::error::{self, DataFusionResult, PlanError, Pos, Result};
 use crate::{lower, plan, sqltext, terms};
 use arrow::datatypes::{DataType, Schema};
@@ -18,6 +18,7 @@ use holdfast_functions::evaluate::{self, FactoredExpr, with_call_columns};
 use holdfast_functions::inline_calls::{self, InlineCall};
 use holdfast_functions::nondeterministic::{self, NonDeterministic};
 use holdfast_functions::operators::{choice, decimal, short_circuit, text_equality};
+use std::borrow::Cow;
 use std::collections::{BTreeSet, HashMap};
 use std::sync::Arc;
 
@@ -47,17 +48,20 @@ impl<'a> Compiler<'a> {
         projection: &[Expr],
         pos: Pos,
     ) -> Result<(Option<ExprRef>, Vec<ExprRef>)> {
-        let mut factoring = Factoring::new(self, filter.into_iter().chain(projection), pos);
-        filter
-            .into_iter()
-            .for_each(|filter| factoring.add_unconditional(filter));
-        let filter = filter.map(|filter| self.compile_with(filter, factoring.factor(filter), pos));
-        projection
-            .iter()
-            .for_each(|expr| factoring.add_unconditional(expr));
+        let shared_filter = filter.map(shareable);
+        let shared: Vec<Cow<'_, Expr>> = projection.iter().map(shareable).collect();
+        let shared_filter = shared_filter.as_deref();
+        let shared = || shared.iter().map(|expr| &**expr);
+        let mut factoring = Factoring::new(self, shared_filter.into_iter().chain(shared()), pos);
+        let filter = filter.zip(shared_filter).map(|(filter, shared)| {
+            factoring.add_unconditional(shared);
+            self.compile_with(filter, factoring.factor(shared), pos)
+        });
+        shared().for_each(|expr| factoring.add_unconditional(expr));
         let projection = projection
             .iter()
-            .map(|expr| self.compile_with(expr, factoring.factor(expr), pos));
+            .zip(shared())
+            .map(|(expr, shared)| self.compile_with(expr, factoring.factor(shared), pos));
         let projection = projection.collect::<Result<_>>()?;
         Ok((filter.transpose()?, projection))
     }
@@ -69,9 +73,10 @@ impl<'a> Compiler<'a> {
     }
 
     pub(crate) fn compile(&self, expr: &Expr, pos: Pos) -> Result<ExprRef> {
-        let mut factoring = Factoring::new(self, [expr], pos);
-        factoring.add_unconditional(expr);
-        self.compile_with(expr, factoring.factor(expr), pos)
+        let shared = shareable(expr);
+        let mut factoring = Factoring::new(self, [&*shared], pos);
+        factoring.add_unconditional(&shared);
+        self.compile_with(expr, factoring.factor(&shared), pos)
     }
 
     fn compile_with(&self, expr: &Expr, factored: Option<FactoredExpr>, pos: Pos) -> Result<ExprRef> {

@@ -8,8 +8,8 @@ use super::operators::interval_value;
 use super::scalar::variant;
 use super::text_column::{value_at, write_text};
 use super::{BoundFunction, FunctionError, Invocation, KernelResult, cast_nested, strings, time};
-use crate::members;
 use crate::types::{self, Length, SqlType};
+use crate::{float_rounding, members};
 use arrow::array::{
     Array, ArrayAccessor, ArrayRef, AsArray, BinaryArray, BooleanArray, Decimal128Array, Float32Array,
     Float64Array, Int8Array, Int16Array, Int32Array, Int64Array, StringArray,
@@ -489,13 +489,18 @@ fn saturate(x: f64, to: &DataType) -> i64 {
 /// Rounds the shortest decimal form of a double, as BigDecimal does: 1.005 becomes 1.01, though the double is less.
 fn float_to_decimal(array: &ArrayRef, precision: u8, scale: i8) -> KernelResult {
     let doubles = arrow_cast(array, &DataType::Float64, false)?;
-    let values: Decimal128Array = doubles
-        .as_primitive::<Float64Type>()
-        .iter()
-        .map(|x| try_parse_decimal(format!("{:e}", x?).as_bytes(), precision, scale.into()).ok())
-        .collect();
-    Ok(Arc::new(
-        values.with_data_type(DataType::Decimal128(precision, scale)),
+    let values: &[f64] = doubles.as_primitive::<Float64Type>().values();
+    let unscaled = |row: usize| {
+        let as_text =
+            || try_parse_decimal(format!("{:e}", values[row]).as_bytes(), precision, scale.into()).ok();
+        let short = float_rounding::unscaled(values[row], scale.into(), false);
+        short.map(i128::from).or_else(as_text)
+    };
+    Ok(decimals(
+        values.len(),
+        array.nulls().cloned(),
+        (precision, scale),
+        unscaled,
     ))
 }
 

@@ -13,6 +13,7 @@ mod cast_nested;
 mod constant;
 pub mod error;
 pub mod evaluate;
+mod float_rounding;
 pub mod floats;
 mod function_error;
 mod identities;

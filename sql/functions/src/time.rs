@@ -2,7 +2,7 @@
 //! time of day depend on the job's time zone.
 
 use super::{FunctionError, KernelResult};
-use arrow::array::{Array, ArrayRef, AsArray, Date32Array, PrimitiveArray, PrimitiveBuilder};
+use arrow::array::{Array, ArrayRef, AsArray, Date32Array, Int64Array, PrimitiveArray, PrimitiveBuilder};
 use arrow::datatypes::{
     ArrowPrimitiveType, ArrowTimestampType, DataType, Date32Type, Time32MillisecondType, TimeUnit,
     TimestampMicrosecondType, TimestampMillisecondType, TimestampNanosecondType, TimestampSecondType,
@@ -138,6 +138,34 @@ pub(crate) fn local_at(array: &ArrayRef, i: usize, zone: Zone) -> Option<NaiveDa
     to_local(instant_at(array, i)?, zone_of(array.data_type(), zone))
 }
 
+/// The ticks of timestamps and the ticks in a second, if they count local time, and adding days to them cannot leave the range
+/// of the type or of `chrono`. Whole units then need only a division.
+pub(crate) fn local_ticks(array: &ArrayRef, zone: Zone) -> Option<(&[i64], i64)> {
+    /// 250,000 years.
+    const SECONDS_MAX: i64 = 250_000 * 365 * 86_400;
+    let (ticks, per_second) = ticks(array).filter(|_| zone_of(array.data_type(), zone).is_utc())?;
+    let limit = SECONDS_MAX.saturating_mul(per_second).min(i64::MAX / 10 * 9);
+    let are_in_range = ticks.iter().all(|tick| (-limit..=limit).contains(tick));
+    are_in_range.then_some((ticks, per_second))
+}
+
+/// The local time of each row of a date, time or timestamp array, in whole milliseconds since the epoch.
+pub(crate) fn local_millis(array: &ArrayRef, zone: Zone) -> Int64Array {
+    let Some((ticks, per_second)) = local_ticks(array, zone) else {
+        let millis = |row| Some(local_at(array, row, zone)?.and_utc().timestamp_millis());
+        return (0..array.len()).map(millis).collect();
+    };
+    let millis: Vec<i64> = match per_second {
+        1 => ticks.iter().map(|tick| tick * 1000).collect(),
+        1000 => ticks.to_vec(),
+        _ => ticks
+            .iter()
+            .map(|tick| tick.div_euclid(per_second / 1000))
+            .collect(),
+    };
+    Int64Array::new(millis.into(), array.nulls().cloned())
+}
+
 /// Dates or timestamps from local times.
 pub fn from_locals(
     values: impl Iterator<Item = Option<NaiveDateTime>>,
@@ -148,25 +176,16 @@ pub fn from_locals(
     from_instants(values.map(|at| to_instant(at?, zone)), ty)
 }
 
-fn timestamps<T: ArrowTimestampType>(values: Vec<Option<i64>>, ty: &DataType) -> ArrayRef {
-    Arc::new(
-        values
-            .into_iter()
-            .collect::<PrimitiveArray<T>>()
-            .with_data_type(ty.clone()),
-    )
-}
-
-pub(super) fn timestamp_array(values: Vec<Option<i64>>, ty: &DataType) -> KernelResult {
+pub(super) fn timestamp_array(ticks: impl Into<Int64Array>, ty: &DataType) -> KernelResult {
+    fn typed<T: ArrowTimestampType>(ticks: &Int64Array, ty: &DataType) -> KernelResult {
+        Ok(Arc::new(ticks.reinterpret_cast::<T>().with_data_type(ty.clone())))
+    }
+    let ticks = ticks.into();
     match ty {
-        DataType::Timestamp(TimeUnit::Second, _) => Ok(timestamps::<TimestampSecondType>(values, ty)),
-        DataType::Timestamp(TimeUnit::Millisecond, _) => {
-            Ok(timestamps::<TimestampMillisecondType>(values, ty))
-        }
-        DataType::Timestamp(TimeUnit::Microsecond, _) => {
-            Ok(timestamps::<TimestampMicrosecondType>(values, ty))
-        }
-        DataType::Timestamp(TimeUnit::Nanosecond, _) => Ok(timestamps::<TimestampNanosecondType>(values, ty)),
+        DataType::Timestamp(TimeUnit::Second, _) => typed::<TimestampSecondType>(&ticks, ty),
+        DataType::Timestamp(TimeUnit::Millisecond, _) => typed::<TimestampMillisecondType>(&ticks, ty),
+        DataType::Timestamp(TimeUnit::Microsecond, _) => typed::<TimestampMicrosecondType>(&ticks, ty),
+        DataType::Timestamp(TimeUnit::Nanosecond, _) => typed::<TimestampNanosecondType>(&ticks, ty),
         other => Err(FunctionError::Internal(format!(
             "expected a timestamp, found {other}"
         ))),

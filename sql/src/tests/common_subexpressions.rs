@@ -96,3 +96,29 @@ fn results_and_errors_are_those_of_the_plain_expression() {
         assert_eq!(evaluate(table, expression), expected, "{expression}");
     }
 }
+
+#[test]
+fn paths_share_their_document() {
+    let table = "CREATE TABLE t (i INT, j INT, s STRING) WITH ('connector' = 'datagen')";
+    let document = r#"('{"a": "' || s || '", "b": {"c": [1, 2]}}')"#;
+    for (expression, expected) in [
+        (
+            "JSON_VALUE(#, '$.a') || JSON_VALUE(#, '$.b.c[1]') || JSON_QUERY(#, '$.b')",
+            r#"STRING: Hello, World2{"c":[1,2]} |  42 2{"c":[1,2]} | NULL"#,
+        ),
+        (
+            "JSON_VALUE(#, '$.b.c[0]' RETURNING INT) WHERE JSON_VALUE(#, '$.a') = ' 42 '",
+            "INT: 1",
+        ),
+        (
+            "CASE WHEN JSON_EXISTS(#, '$.b.d') THEN 'd' WHEN j <> 0 THEN JSON_VALUE(#, '$.a') ELSE '-' END",
+            "STRING: Hello, World | - | NULL",
+        ),
+    ] {
+        assert_eq!(
+            evaluate(table, &expression.replace('#', document)),
+            expected,
+            "{expression}"
+        );
+    }
+}

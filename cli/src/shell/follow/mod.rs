@@ -13,7 +13,8 @@ use holdfast_local::exit::Exit;
 use holdfast_local::supervisor::events::{self, SupervisorEvents};
 use holdfast_rest::client::{RestClient, RestError, RestRequest};
 use holdfast_rest::model::{
-    CheckpointStatistics, ClusterInfo, JobDetails, JobExceptions, JobsOverview, RowWarning, is_terminal_state,
+    CheckpointStatistics, ClusterInfo, JobDetails, JobExceptions, JobStatusInfo, JobsOverview, RowWarning,
+    is_terminal_state,
 };
 use progress::{JobProgress, live, plain};
 use std::collections::BTreeMap;
@@ -22,6 +23,8 @@ use std::io::IsTerminal;
 use std::time::{Duration, Instant};
 
 const POLL_INTERVAL: Duration = Duration::from_millis(400);
+/// The shortest pause between two questions whether a job has ended.
+const END_POLL_INTERVAL_MIN: Duration = Duration::from_millis(5);
 /// Between two plain lines of one job without anything new.
 const PLAIN_LINE: Duration = Duration::from_secs(5);
 /// The same for a job that has been restarted: one that fails again and again has many states in a second.
@@ -114,7 +117,8 @@ pub async fn follow(
     let mut ends: BTreeMap<String, JobOutcomeSummary> = BTreeMap::new();
     let mut causes: BTreeMap<String, ReportedCauses> = BTreeMap::new();
     let mut drawn = 0;
-    let mut last_response = Instant::now();
+    let began = Instant::now();
+    let mut last_response = began;
     while ends.len() < jobs.len() {
         let polled = poll_jobs(client, jobs, &ends, &mut before).await?;
         if polled.is_empty() {
@@ -150,11 +154,25 @@ pub async fn follow(
                 ends.insert(id.clone(), end(id, progress));
             }
         }
-        if ends.len() < jobs.len() {
-            tokio::time::sleep(POLL_INTERVAL).await;
-        }
+        let running = jobs.iter().filter(|id| !ends.contains_key(*id));
+        let _ = tokio::time::timeout(POLL_INTERVAL, await_ends(client, running, began)).await;
     }
     Ok(jobs.iter().filter_map(|id| ends.remove(id)).collect())
+}
+
+/// Returns when these jobs have ended. The pauses grow with the time since `began`, so a short job's end is noticed soon, and a
+/// long job's requests never fall between two polls.
+async fn await_ends(client: &RestClient, jobs: impl Iterator<Item = &String>, began: Instant) {
+    for id in jobs {
+        let request = RestRequest::get(format!("/v1/jobs/{id}/status")).deadline(POLL_TIMEOUT);
+        loop {
+            tokio::time::sleep((began.elapsed() / 8).max(END_POLL_INTERVAL_MIN)).await;
+            let answer = client.read::<JobStatusInfo>(&request).await;
+            if answer.is_ok_and(|job| is_terminal_state(&job.status)) {
+                break;
+            }
+        }
+    }
 }
 
 fn end(id: String, progress: JobProgress) -> JobOutcomeSummary {

@@ -5,10 +5,10 @@ use crate::operators::decimal::ArithmeticOp;
 use crate::registry::{Category, FunctionCall, generic, kernel};
 use crate::signature::ArgType::{Double, Long, TextOrLong};
 use crate::signature::{ArgDef, Returns, arg};
-use crate::text_column::write_text;
-use crate::types;
+use crate::text_column::{value_at, write_text};
 use crate::typing::{self, Typed, interval};
-use crate::{BoundFunction, FunctionError, Invocation, Kernel, KernelResult, int_at, long_at, string_at};
+use crate::{BoundFunction, FunctionError, Invocation, Kernel, KernelResult, long_at, string_at};
+use crate::{float_rounding, types};
 use arrow::array::{Array, ArrayRef, AsArray, Decimal128Array, Float64Array, Int64Array, PrimitiveArray};
 use arrow::datatypes::{
     ArrowPrimitiveType, DataType, Decimal128Type, Float32Type, Float64Type, Int8Type, Int16Type, Int32Type,
@@ -363,22 +363,19 @@ fn floor_ceil(call: &Invocation<'_>, rounding: &Rounding) -> KernelResult {
 
 /// `ROUND(x [, digits])`: half away from zero, on the decimal digits. `TRUNCATE` sets `truncates`.
 fn round(call: &Invocation<'_>, truncates: bool) -> KernelResult {
-    let digits = |i: usize| match call.args.get(1) {
-        Some(digits) => int_at(digits, i),
-        None => Some(0),
-    };
+    let given = call.args.get(1).map(|digits| digits.as_primitive::<Int32Type>());
+    let digits = |i: usize| given.map_or(Some(0), |given| value_at(given, i));
     match call.args[0].data_type() {
         DataType::Float64 => {
             let values = doubles(&call.args[0]);
-            let out: Float64Array = (0..call.rows)
-                .map(|i| {
-                    Some(round_double(
-                        (!values.is_null(i)).then(|| values.value(i))?,
-                        digits(i)?,
-                        truncates,
-                    ))
-                })
-                .collect();
+            let rounded = |x: f64, digits: i32| {
+                float_rounding::rounded(x, digits, truncates)
+                    .unwrap_or_else(|| round_as_text(x, digits, truncates))
+            };
+            let out: Float64Array = match given {
+                Some(given) => arrow::compute::binary(values, given, rounded)?,
+                None => values.unary(|x| rounded(x, 0)),
+            };
             Ok(Arc::new(out))
         }
         DataType::Decimal128(_, s) => {
@@ -445,7 +442,7 @@ fn round_integer(value: i128, places: i32, truncates: bool) -> i128 {
 }
 
 /// Rounds the shortest decimal form of a double, so that 2.675 becomes 2.68 as its reader expects.
-fn round_double(value: f64, digits: i32, truncates: bool) -> f64 {
+fn round_as_text(value: f64, digits: i32, truncates: bool) -> f64 {
     if !value.is_finite() {
         return value;
     }
@@ -470,6 +467,20 @@ fn round_double(value: f64, digits: i32, truncates: bool) -> f64 {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use proptest::prelude::*;
+
+    proptest! {
+        #![proptest_config(ProptestConfig::with_cases(20_000))]
+        #[test]
+        fn rounding_without_text_gives_the_same_bits(
+            (value, digits) in float_rounding::tests::doubles_with_scales(),
+            truncates in any::<bool>(),
+        ) {
+            if let Some(rounded) = float_rounding::rounded(value, digits, truncates) {
+                prop_assert_eq!(rounded.to_bits(), round_as_text(value, digits, truncates).to_bits());
+            }
+        }
+    }
 
     #[test]
     #[allow(clippy::float_cmp)]
@@ -481,7 +492,7 @@ mod tests {
             (0.1, 5, 0.1),
             (1e300, 2, 1e300),
         ] {
-            assert_eq!(round_double(value, digits, false), expected, "{value} {digits}");
+            assert_eq!(round_as_text(value, digits, false), expected, "{value} {digits}");
         }
         assert_eq!(round_integer(15, 1, false), 20);
         assert_eq!(round_integer(-14, 1, false), -10);

@@ -4,7 +4,7 @@ pub(super) mod bytes;
 pub(super) mod clock;
 pub(super) mod collection;
 pub(super) mod conditional;
-pub(super) mod json;
+pub mod json;
 pub mod math;
 pub(super) mod object;
 pub(super) mod random;

@@ -1,16 +1,35 @@
 //! JSON functions.
 
 pub(crate) mod binding;
+mod index;
 mod path;
 mod read;
 mod value;
 pub(crate) mod write;
 
 use super::string::kernels::write_each;
+use crate::BoundFunction;
 use crate::registry::{Category, generic, kernel};
 use crate::signature::{ArgDef, ArgType, Returns, arg};
+use datafusion_expr::Expr;
 
 const TEXT: ArgDef = arg("text", ArgType::OnlyText);
+
+/// Whether an expression is a call of `JSON_VALUE`, `JSON_QUERY` or `JSON_EXISTS`.
+pub fn is_path_call(expr: &Expr) -> bool {
+    BoundFunction::of(expr).is_some_and(|function| function.parameters::<read::QueryClauses>().is_some())
+}
+
+/// Such a call with the parsing of its document as a subexpression, which calls with other paths can share. Any other
+/// expression is returned unchanged.
+pub fn with_indexed_document(mut expr: Expr) -> Expr {
+    if is_path_call(&expr)
+        && let Expr::ScalarFunction(call) = &mut expr
+    {
+        call.args[0] = index::indexed(std::mem::take(&mut call.args[0]));
+    }
+    expr
+}
 
 /// As in Flink, only the text up to the second quote must be valid JSON: further quotes need no escape.
 fn unquote(text: &str, out: &mut String) {

@@ -1,6 +1,7 @@
 //! Paths into JSON, in the dialect that Flink takes: `lax $.a['b c'][0]`, `[*]`, `..name`, `[1:3]`, `[0,2]`,
 //! `[?(@.n > 1)]` and `.length()`.
 
+use super::index::DocumentIndex;
 use super::value::{Json, JsonBuffers, deeper};
 use super::write;
 use crate::FunctionError;
@@ -230,15 +231,38 @@ impl<'a> PathSearch<'a> {
         path: &JsonPath,
         document: Json<'a>,
     ) -> Result<Option<PathMatch<'a>>, FunctionError> {
+        self.find_below(path, &path.steps, Some(document))
+    }
+
+    /// The same, where the index resolves the members with which the path begins.
+    pub(super) fn find_indexed(
+        &mut self,
+        path: &JsonPath,
+        document: DocumentIndex<'a, '_>,
+    ) -> Result<Option<PathMatch<'a>>, FunctionError> {
+        let mut reached = Some(document);
+        let mut steps = &path.steps[..];
+        while let [PathStep::Member(name), later @ ..] = steps {
+            reached = reached.and_then(|object| object.member(name));
+            steps = later;
+        }
+        self.find_below(path, steps, reached.map(DocumentIndex::value))
+    }
+
+    /// Follows the last `steps` of a path from the value that the earlier ones have reached.
+    fn find_below(
+        &mut self,
+        path: &JsonPath,
+        steps: &[PathStep],
+        reached: Option<Json<'a>>,
+    ) -> Result<Option<PathMatch<'a>>, FunctionError> {
         let is_single = |step: &&PathStep| {
             matches!(step, PathStep::Member(_)) || matches!(step, PathStep::Indexes(all) if all.len() == 1)
         };
-        let (single, several) = path
-            .steps
-            .split_at(path.steps.iter().take_while(is_single).count());
+        let (single, several) = steps.split_at(steps.iter().take_while(is_single).count());
         self.children.clear();
         self.found.clear();
-        self.found.push(document);
+        self.found.extend(reached);
         self.follow(single, 0)?;
         if !several.is_empty() && (path.lax || !self.found.is_empty()) {
             self.follow(several, 0)?;

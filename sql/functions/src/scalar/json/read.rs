@@ -2,6 +2,7 @@
 //!
 //! The first three take the document, the path, and the defaults for ON EMPTY and ON ERROR.
 
+use super::index::IndexedDocuments;
 use super::path::{JsonPath, PathMatch, PathSearch};
 use super::value::{Json, JsonBuffers};
 use crate::nested::Lists;
@@ -45,18 +46,21 @@ fn texts<'a>(
     wanted: &str,
     take: impl Fn(&mut PathSearch<'a>, PathMatch<'a>, &mut String) -> Result<bool, FunctionError>,
 ) -> KernelResult {
-    let documents = strings(&call.args[0]);
+    let documents = IndexedDocuments::of(&call.args[0]);
     let mut paths = PreparedArgument::new(&call.args[1]);
     let mut search = PathSearch::default();
     try_write_text(call.rows, |row, out| {
-        let document = value_at(documents, row)?;
+        let document = value_at(documents.texts, row)?;
         let path = match paths.try_get(row, JsonPath::parse)? {
             Ok(path) => path,
             Err(error) => return clauses.on_error(call, row, || error, out),
         };
-        let found = match Json::parse(document) {
-            Err(_) if path.lax => Ok(None),
-            document => document.and_then(|document| search.find(path, document)),
+        let found = match documents.index(row) {
+            Some(index) => search.find_indexed(path, index),
+            None => match Json::parse(document) {
+                Err(_) if path.lax => Ok(None),
+                document => document.and_then(|document| search.find(path, document)),
+            },
         };
         let nothing = || {
             let path = string_at(&call.args[1], row).unwrap_or_default();

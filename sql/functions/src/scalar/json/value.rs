@@ -1,7 +1,7 @@
 //! JSON in strings. A document is checked once, and then parsed only along the requested path. Numbers keep
 //! their digits, and objects are written with sorted keys, as in Flink.
 //!
-//! serde_json checks the document. Its parts are found here, because the library cannot list them without allocating.
+//! `index` or serde_json checks the document. Its parts are found here, because the library cannot list them without allocating.
 
 use super::write;
 use crate::FunctionError;

@@ -1,13 +1,14 @@
 //! TIMESTAMPADD and TIMESTAMPDIFF.
 
-use super::field::{TimeField, floor_to};
+use super::field::TimeField;
 use crate::error::Result;
 use crate::registry::FunctionCall;
-use crate::time::{add_parts, from_instants, instant_at, is_instant, local_at};
+use crate::time::{add_parts, from_instants, instant_at, is_instant, local_millis, split};
 use crate::types;
 use crate::typing::{self, Typed};
 use crate::{BoundFunction, FunctionError, Invocation, KernelResult, long_at};
 use arrow::array::Int32Array;
+use arrow::compute::binary;
 use arrow::datatypes::{DataType, TimeUnit};
 use chrono::{Datelike, NaiveDateTime};
 use holdfast_dataflow::zone::Zone;
@@ -121,25 +122,17 @@ fn months_forward(from: NaiveDateTime, to: NaiveDateTime) -> Option<i64> {
 fn timestamp_diff(call: &Invocation<'_>, unit: TimeField) -> KernelResult {
     let are_instants = call.args.iter().all(|arg| is_instant(arg.data_type()));
     let zone = if are_instants { Zone::UTC } else { call.zone };
-    let values: Int32Array = (0..call.rows)
-        .map(|i| {
-            let at = |n: usize| floor_to(local_at(&call.args[n], i, zone)?, TimeField::Millisecond);
-            let (from, to) = (at(0)?, at(1)?);
-            let seconds = (to - from).num_milliseconds() / 1000;
-            let whole = match unit {
-                TimeField::Year => months_between(from, to)? / 12,
-                TimeField::Quarter => months_between(from, to)? / 3,
-                TimeField::Month => months_between(from, to)?,
-                TimeField::Week => seconds / (7 * 86_400),
-                TimeField::Day => seconds / 86_400,
-                TimeField::Hour => seconds / 3600,
-                TimeField::Minute => seconds / 60,
-                // Flink counts whole seconds here, too.
-                TimeField::Millisecond => seconds * 1000,
-                _ => seconds,
+    let [from_ms, to_ms] = [0, 1].map(|n| local_millis(&call.args[n], zone));
+    let values: Int32Array = match step(unit, 1).unwrap_or((0, 1000)) {
+        // Flink counts whole seconds for milliseconds, too.
+        (0, 1) => binary(&from_ms, &to_ms, |from, to| ((to - from) / 1000 * 1000) as i32)?,
+        (0, unit_ms) => binary(&from_ms, &to_ms, |from, to| ((to - from) / unit_ms) as i32)?,
+        (months, _) => {
+            let whole = |(from, to): (Option<i64>, Option<i64>)| {
+                Some((months_between(split(from?, 1000)?, split(to?, 1000)?)? / months) as i32)
             };
-            Some(whole as i32)
-        })
-        .collect();
+            from_ms.iter().zip(&to_ms).map(whole).collect()
+        }
+    };
     Ok(Arc::new(values))
 }

@@ -3,11 +3,14 @@
 use crate::error::{PlanError, Pos, Result};
 use crate::registry::FunctionCall;
 use crate::scalar::math::Rounding;
-use crate::time::{by_second, from_instants, instant_at, local_at, to_instant, to_local, zone_of};
+use crate::time::{
+    by_second, from_instants, instant_at, local_at, local_ticks, timestamp_array, to_instant, to_local,
+    zone_of,
+};
 use crate::types;
 use crate::typing::{Typed, interval};
 use crate::{BoundFunction, Invocation, KernelResult};
-use arrow::array::Int64Array;
+use arrow::array::{Array, Int64Array};
 use arrow::datatypes::DataType;
 use chrono::{Datelike, Days, Months, NaiveDate, NaiveDateTime, NaiveTime, TimeDelta, Timelike};
 use holdfast_common::plan_rules::PlanRules;
@@ -128,7 +131,7 @@ fn extract(call: &Invocation<'_>, field: TimeField) -> KernelResult {
     Ok(Arc::new(values))
 }
 
-pub(super) fn floor_to(at: NaiveDateTime, field: TimeField) -> Option<NaiveDateTime> {
+fn floor_to(at: NaiveDateTime, field: TimeField) -> Option<NaiveDateTime> {
     let date = at.date();
     let day = |date: NaiveDate| Some(date.and_time(NaiveTime::MIN));
     // Decades begin with the years 0, 10 and so on, centuries and millennia with the year 1.
@@ -175,6 +178,22 @@ fn next(at: NaiveDateTime, field: TimeField) -> Option<NaiveDateTime> {
 }
 
 fn round_to(call: &Invocation<'_>, rounding: Rounding, field: TimeField) -> KernelResult {
+    // A week does not begin at the epoch.
+    let length =
+        super::arithmetic::step(field, 1).filter(|(months, _)| *months == 0 && field != TimeField::Week);
+    let Some(((_, unit_ms), (ticks, per_second))) = length.zip(local_ticks(&call.args[0], call.zone)) else {
+        return round_by_calendar(call, rounding, field);
+    };
+    let unit = (unit_ms * per_second / 1000).max(1);
+    let offset = if rounding == Rounding::Ceil { unit - 1 } else { 0 };
+    let rounded = ticks.iter().map(|tick| (tick + offset).div_euclid(unit) * unit);
+    timestamp_array(
+        Int64Array::new(rounded.collect(), call.args[0].nulls().cloned()),
+        call.result,
+    )
+}
+
+fn round_by_calendar(call: &Invocation<'_>, rounding: Rounding, field: TimeField) -> KernelResult {
     let up = rounding == Rounding::Ceil;
     let zone = zone_of(call.result, call.zone);
     let values = (0..call.rows).map(|i| {
@@ -244,4 +263,37 @@ pub fn bind_round_to(rounding: Rounding, unit: TimeField, time: Typed, pos: Pos)
     let kernel = move |call: &Invocation<'_>, unit: &TimeField| round_to(call, rounding, *unit);
     let function = BoundFunction::with_parameters(name, time.ty.clone(), unit, kernel);
     Ok(Typed::call(function.text(unit.name()), vec![time], pos))
+}
+
+#[cfg(test)]
+mod tests {
+    #![allow(clippy::unwrap_used)]
+    use super::*;
+    use crate::time::local_millis;
+    use arrow::datatypes::TimeUnit::{Microsecond, Millisecond, Nanosecond, Second};
+    use holdfast_dataflow::zone::Zone;
+    use proptest::prelude::*;
+
+    proptest! {
+        #![proptest_config(ProptestConfig::with_cases(5000))]
+        #[test]
+        fn divisions_agree_with_the_calendar(
+            ticks in prop::collection::vec(prop::option::of((any::<i64>(), 0..64u32, 0..8u32)), 0..4),
+            unit in prop::sample::select(vec![Second, Millisecond, Microsecond, Nanosecond]),
+            field in prop::sample::select(FIELD_NAMES.to_vec()),
+            is_up in any::<bool>(),
+        ) {
+            let round = |(bits, shift, digits): (i64, u32, u32)| (bits >> shift) / 60i64.pow(digits) * 60i64.pow(digits);
+            let ticks: Int64Array = ticks.into_iter().map(|tick| tick.map(round)).collect();
+            let result = DataType::Timestamp(unit, None);
+            let args = [timestamp_array(ticks, &result).unwrap()];
+            let call = Invocation { args: &args, rows: args[0].len(), result: &result, zone: Zone::UTC };
+            let rounding = if is_up { Rounding::Ceil } else { Rounding::Floor };
+            let found = round_to(&call, rounding, field.1).ok().map(|array| array.to_data());
+            let expected = round_by_calendar(&call, rounding, field.1).ok().map(|array| array.to_data());
+            prop_assert_eq!(found, expected);
+            let millis = (0..call.rows).map(|row| Some(instant_at(&args[0], row)?.and_utc().timestamp_millis()));
+            prop_assert_eq!(local_millis(&args[0], Zone::UTC), millis.collect::<Int64Array>());
+        }
+    }
 }
