@@ -16,7 +16,7 @@ use std::collections::BTreeSet;
 use std::fmt::Write;
 
 const STYLE: &str = ".verdict{font-size:1.4em}.bad{color:#b00020;font-weight:bold}.good{color:#00704f;font-weight:bold}\
-     .rows{display:block;max-height:24em;overflow:auto;white-space:nowrap}";
+     .rows{display:block;max-height:24em;overflow:auto}.rows td{white-space:pre}";
 /// The page shows this many missing rows of a sink, and as many unexpected ones.
 const ROWS_MAX: usize = 200;
 
