@@ -1,17 +1,20 @@
 //! A network that can be cut without root. Every process reaches every coordinator through its own loopback relay, which
 //! forwards nothing in a blocked direction. No connection is rejected or reset: both ends see packet loss, and their data arrives
 //! after healing, as with TCP's retransmission. The relays can also delay all data, without limiting how much is on its way.
+//!
+//! A relay refuses connections while its target does, because that is how a cluster tells a dead process from a silent one.
 
 use super::{LinkCut, LinkEnd};
 use crate::{IoContext, Result};
 use holdfast_runtime::security::local_users;
 use std::collections::BTreeMap;
+use std::io::ErrorKind;
 use std::net::{Ipv4Addr, SocketAddr};
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::tcp::{OwnedReadHalf, OwnedWriteHalf};
-use tokio::net::{TcpListener, TcpStream};
+use tokio::net::{TcpListener, TcpSocket, TcpStream};
 use tokio::sync::{mpsc, watch};
 use tokio::task::{JoinSet, spawn_blocking};
 use tokio::time::{Instant, sleep, sleep_until};
@@ -19,6 +22,9 @@ use tokio::time::{Instant, sleep, sleep_until};
 const BUFFER_BYTES: usize = 64 << 10;
 /// Reads that a relay holds per direction; the rest waits in the sockets. Enough for thousands of messages a second.
 const DELAYED_READS_MAX: usize = 1024;
+/// How often a relay tries a target that refuses connections. A restarted process needs longer to reach the others.
+const TARGET_POLL_INTERVAL: Duration = Duration::from_millis(2);
+const LISTEN_BACKLOG: u32 = 1024;
 
 /// The sender and the receiver of bytes.
 type LinkDirection = (LinkEnd, LinkEnd);
@@ -52,6 +58,10 @@ struct RelayGate {
 }
 
 impl RelayGate {
+    fn is_held(&self) -> bool {
+        self.rules.borrow().holds(&self.direction)
+    }
+
     /// Waits until the direction is open, and returns its delay.
     async fn pass(&mut self) -> std::io::Result<Duration> {
         let open = self.rules.wait_for(|rules| {
@@ -177,16 +187,32 @@ impl RelayNetwork {
     }
 }
 
-async fn serve(listener: TcpListener, identify: Option<ClientIdentifier>, target: String, there: RelayGate) {
-    let mut connections = JoinSet::new();
+async fn serve(
+    mut listener: TcpListener,
+    identify: Option<ClientIdentifier>,
+    target: String,
+    there: RelayGate,
+) {
+    let mut connections = JoinSet::<std::io::Result<()>>::new();
     loop {
-        let Ok((near, _)) = listener.accept().await else {
+        let accepted = tokio::select! {
+            accepted = listener.accept() => accepted,
+            Some(ended) = connections.join_next() => {
+                if matches!(ended, Ok(Err(error)) if error.kind() == ErrorKind::ConnectionRefused) {
+                    listener = refuse_with_target(listener, &target, &there).await;
+                }
+                continue;
+            }
+        };
+        let Ok((near, _)) = accepted else {
             // Out of descriptors: later perhaps.
             sleep(Duration::from_millis(50)).await;
             continue;
         };
         // The target would see this process's user.
         if !local_users::admits(&near) {
+            // A probe may have hung up already, and then its user is unknown. It still has to find a dead target.
+            listener = refuse_with_target(listener, &target, &there).await;
             continue;
         }
         connections.spawn(relay_connection(
@@ -195,7 +221,35 @@ async fn serve(listener: TcpListener, identify: Option<ClientIdentifier>, target
             target.clone(),
             there.clone(),
         ));
-        while connections.try_join_next().is_some() {}
+    }
+}
+
+/// Stops listening for as long as the target refuses connections and the link is open.
+async fn refuse_with_target(listener: TcpListener, target: &str, there: &RelayGate) -> TcpListener {
+    let is_refused = || async move {
+        let is_refusal = |error: std::io::Error| error.kind() == ErrorKind::ConnectionRefused;
+        !there.is_held() && TcpStream::connect(target).await.is_err_and(is_refusal)
+    };
+    let (Ok(address), true) = (listener.local_addr(), is_refused().await) else {
+        return listener;
+    };
+    drop(listener);
+    let listen_later = || async move {
+        // A bound socket keeps the port, and refuses connections until it listens.
+        let socket = TcpSocket::new_v4()?;
+        socket.set_reuseaddr(true)?;
+        socket.bind(address)?;
+        while is_refused().await {
+            sleep(TARGET_POLL_INTERVAL).await;
+        }
+        socket.listen(LISTEN_BACKLOG)
+    };
+    loop {
+        match listen_later().await {
+            Ok(listener) => return listener,
+            Err(error) => tracing::debug!(%error, %address, "failed to reopen a relay"),
+        }
+        sleep(TARGET_POLL_INTERVAL).await;
     }
 }
 
@@ -346,6 +400,36 @@ mod tests {
         assert_eq!(target.accept().await.unwrap().0.read_u8().await.unwrap(), b'3');
         net.unblock(1);
         assert_eq!(target.accept().await.unwrap().0.read_u8().await.unwrap(), b'2');
+    }
+
+    #[tokio::test]
+    async fn a_relay_refuses_connections_until_its_target_is_back() {
+        let stopped = TcpSocket::new_v4().unwrap();
+        stopped.bind((Ipv4Addr::LOCALHOST, 0).into()).unwrap();
+        let mut net = RelayNetwork::default();
+        let to = stopped.local_addr().unwrap().to_string();
+        let address = net.link("c1", "c2", to).await.unwrap();
+        let dial = async || {
+            sleep(TARGET_POLL_INTERVAL).await;
+            TcpStream::connect(&address).await.map_err(|error| error.kind())
+        };
+        let stop_and_start = async {
+            while dial().await.err() != Some(ErrorKind::ConnectionRefused) {}
+            let target = stopped.listen(LISTEN_BACKLOG).unwrap();
+            let mut near = loop {
+                if let Ok(near) = dial().await {
+                    break near;
+                }
+            };
+            near.write_all(b"a").await.unwrap();
+            // The relay's own tries send nothing.
+            loop {
+                if let Ok(byte) = target.accept().await.unwrap().0.read_u8().await {
+                    break byte;
+                }
+            }
+        };
+        assert_eq!(timeout(Duration::from_secs(60), stop_and_start).await, Ok(b'a'));
     }
 
     #[tokio::test]
