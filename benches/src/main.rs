@@ -20,6 +20,7 @@ mod rocksdb;
 mod rounds;
 mod run;
 mod scale;
+mod slices;
 mod slow;
 mod state;
 mod system;
@@ -47,6 +48,8 @@ struct Args {
 enum Benchmark {
     /// The cost of further rows in Nexmark's queries, beside Flink or another binary
     Nexmark(nexmark::Args),
+    /// CPU time, checkpoint bytes and memory of stateful queries over fixed slices of input, beside another binary or dbsp
+    Slices(slices::Args),
     /// Rows per CPU-second of user-defined functions, beside Flink and PyFlink, and the output gap after a killed runner
     Functions(functions::Args),
     /// CPU time and checkpoint bytes for each row of a user-defined aggregate, with a large view beside a small one
@@ -103,6 +106,7 @@ fn main() -> Result<()> {
     let Args { benchmark, common } = Args::parse();
     match benchmark {
         Benchmark::Nexmark(args) => Bench::measure(common, &args, nexmark::measure),
+        Benchmark::Slices(args) => Bench::measure(common, &args, slices::measure),
         Benchmark::Functions(args) => Bench::measure(common, &args, functions::measure),
         Benchmark::Views(args) => Bench::measure(common, &args, views::measure),
         Benchmark::Kafka(args) => Bench::measure(common, &args, kafka::measure),

@@ -57,6 +57,11 @@ pub fn join<T>(threads: Vec<ScopedJoinHandle<'_, Result<T>>>) -> Result<Vec<T>> 
         .collect()
 }
 
+/// The indexes of the system and of the round for each turn. The systems take turns at going first.
+pub fn turns(rounds: usize, systems: usize) -> impl Iterator<Item = (usize, usize)> {
+    (0..rounds).flat_map(move |round| (0..systems).map(move |place| ((round + place) % systems, round)))
+}
+
 /// A benchmark in progress.
 pub struct Bench {
     pub run: Run,
@@ -171,12 +176,10 @@ impl Bench {
         systems: &[&str],
         turn: &mut dyn FnMut(usize, usize) -> Result<Readings>,
     ) -> Result<()> {
-        for round in 0..rounds {
-            for index in (0..systems.len()).map(|place| (round + place) % systems.len()) {
-                let system = systems[index];
-                let readings = turn(index, round).with_context(|| format!("{case} on {system}"))?;
-                self.add(case, system, readings)?;
-            }
+        for (index, round) in turns(rounds, systems.len()) {
+            let system = systems[index];
+            let readings = turn(index, round).with_context(|| format!("{case} on {system}"))?;
+            self.add(case, system, readings)?;
         }
         Ok(())
     }

@@ -30,7 +30,7 @@ pub struct PeerArgs {
 }
 
 /// A system that is not started yet.
-#[derive(PartialEq)]
+#[derive(Clone, PartialEq)]
 pub enum Contender {
     Holdfast,
     Baseline(PathBuf),

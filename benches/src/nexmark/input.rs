@@ -21,7 +21,7 @@ pub enum NexmarkTable {
 
 const SIDE_ROWS: u64 = 10_000;
 /// The events repeat their proportions after so many.
-const EPOCH: u64 = 50;
+pub const EPOCH: u64 = 50;
 
 /// A column's name in the queries, its name in the connector, and its type.
 type ColumnNames = (&'static str, &'static str, &'static str);
@@ -29,7 +29,7 @@ type ColumnNames = (&'static str, &'static str, &'static str);
 const TIME: ColumnNames = ("ts", "dateTime", "TIMESTAMP(3)");
 
 impl NexmarkTable {
-    fn name(self) -> &'static str {
+    pub fn name(self) -> &'static str {
         match self {
             Self::Person => "person",
             Self::Auction => "auction",
@@ -75,6 +75,11 @@ impl NexmarkTable {
         }
     }
 
+    /// The name and the type of each column.
+    pub fn typed_columns(self) -> impl Iterator<Item = (&'static str, &'static str)> {
+        self.columns().iter().map(|(name, _, ty)| (*name, *ty))
+    }
+
     fn list(self, column: impl Fn(&ColumnNames) -> String) -> String {
         self.columns().iter().map(column).collect::<Vec<_>>().join(", ")
     }
@@ -91,12 +96,34 @@ pub struct InputShape {
     pub files: usize,
 }
 
+impl InputShape {
+    /// Nexmark's 10,000 events a second.
+    pub fn measured(events: u64, files: usize) -> Self {
+        Self {
+            events,
+            delay_us: 100,
+            files,
+        }
+    }
+
+    /// For results that are compared. No two events have the same time, and one subtask reads all, so no order is open.
+    pub fn checked(events: u64) -> Self {
+        Self {
+            events,
+            delay_us: 10_000,
+            files: 1,
+        }
+    }
+}
+
 /// The files of all tables.
 pub struct NexmarkInput {
     directory: PathBuf,
     shape: InputShape,
     /// How often the files hold each event.
     copies: u64,
+    /// Further options of its tables.
+    options: &'static str,
 }
 
 impl NexmarkInput {
@@ -115,6 +142,7 @@ impl NexmarkInput {
             directory,
             shape,
             copies: 1,
+            options: "",
         };
         if input.directory.exists() {
             return Ok(input);
@@ -160,7 +188,22 @@ impl NexmarkInput {
             directory,
             shape: self.shape,
             copies: self.copies * times,
+            options: self.options,
         })
+    }
+
+    /// Tables without an end, which read the files that appear in the folders of `directory`.
+    pub fn monitored(&self, directory: PathBuf) -> Self {
+        Self {
+            directory,
+            options: ", 'source.monitor-interval' = '100 ms'",
+            ..*self
+        }
+    }
+
+    /// It has a folder for each table, with the files `0.csv`, `1.csv` and so on.
+    pub fn directory(&self) -> &Path {
+        &self.directory
     }
 
     /// The script that writes a table's rows, each after a field that sorts as its time does.
@@ -210,10 +253,11 @@ impl NexmarkInput {
             _ => ", WATERMARK FOR ts AS ts - INTERVAL '4' SECOND",
         };
         format!(
-            "CREATE TABLE {} ({}{watermark}) WITH ('connector' = 'filesystem', 'path' = '{}', 'format' = 'csv')",
+            "CREATE TABLE {} ({}{watermark}) WITH ('connector' = 'filesystem', 'path' = '{}', 'format' = 'csv'{})",
             table.name(),
             table.list(|(name, _, ty)| format!("{name} {ty}")),
-            self.directory.join(table.name()).display()
+            self.directory.join(table.name()).display(),
+            self.options
         )
     }
 }

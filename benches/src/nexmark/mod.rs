@@ -3,7 +3,7 @@
 
 pub mod input;
 pub mod queries;
-mod rates;
+pub mod rates;
 
 use crate::rounds::Bench;
 use crate::system::{JobCost, PeerArgs, Setup, System, names};
@@ -12,9 +12,10 @@ use anyhow::{Context, Result, ensure};
 use input::{InputShape, NexmarkInput};
 use queries::{NexmarkQuery, QUERIES};
 use rates::{FurtherCosts, FurtherRows};
+use std::collections::BTreeMap;
 use std::path::Path;
 
-const CHECKED_EVENTS: u64 = 10_000;
+pub const CHECKED_EVENTS: u64 = 10_000;
 /// The larger job has so many times the events of the smaller one.
 const LARGER: u64 = 3;
 /// The checkpoint interval is this part of the smaller job's duration, so both systems take about as many checkpoints. With one
@@ -54,7 +55,11 @@ pub fn measure(bench: &mut Bench, args: &Args) -> Result<()> {
     let mut systems = args.peers.start(bench, &setup)?;
     let files = args.parallelism as usize;
     let inputs = QueryInputs::generate(&mut systems[0], &bench.work, args.events, files, CHECKED_EVENTS)?;
-    let larger = NexmarkInput::generate(&mut systems[0], &bench.work, shape(LARGER * args.events, files))?;
+    let larger = NexmarkInput::generate(
+        &mut systems[0],
+        &bench.work,
+        InputShape::measured(LARGER * args.events, files),
+    )?;
     let is_wanted = |query: &&NexmarkQuery| match args.only.is_empty() {
         true => query.is_nexmark(),
         false => args.only.iter().any(|wanted| wanted == query.name),
@@ -78,21 +83,12 @@ pub fn measure(bench: &mut Bench, args: &Args) -> Result<()> {
     Ok(())
 }
 
-/// Nexmark's 10,000 events a second, in one file for each subtask.
-fn shape(events: u64, files: usize) -> InputShape {
-    InputShape {
-        events,
-        delay_us: 100,
-        files,
-    }
-}
-
 /// The events of a run.
 pub struct QueryInputs {
     pub measured: NexmarkInput,
     /// For Flink's compilers.
     warm_up: NexmarkInput,
-    /// The input whose results are compared. No two events have the same time, and one subtask reads all, so no order is open.
+    /// The input whose results are compared.
     checked: NexmarkInput,
 }
 
@@ -104,16 +100,11 @@ impl QueryInputs {
         files: usize,
         checked_events: u64,
     ) -> Result<Self> {
-        let checked = InputShape {
-            events: checked_events,
-            delay_us: 10_000,
-            files: 1,
-        };
         let mut generate = |shape| NexmarkInput::generate(holdfast, work, shape);
         Ok(Self {
-            measured: generate(shape(events, files))?,
-            warm_up: generate(shape(events / 5, files))?,
-            checked: generate(checked)?,
+            measured: generate(InputShape::measured(events, files))?,
+            warm_up: generate(InputShape::measured(events / 5, files))?,
+            checked: generate(InputShape::checked(checked_events))?,
         })
     }
 
@@ -214,18 +205,29 @@ fn measure_query(
     })
 }
 
-/// Both systems print the query's results, and must leave the same rows.
-fn compare(ours: &mut System, theirs: &mut System, query: &NexmarkQuery, input: &NexmarkInput) -> Result<()> {
-    let results = |system: &mut System| {
-        system.run_to_end(&query.script(input, true), query.rows(input))?;
-        let log = read_logs(&system.logs()?)?;
-        anyhow::Ok(match query.upsert_key().filter(|_| system.is_flink()) {
-            Some(key) => upserted_rows(query.name, &log, key),
-            None => final_rows(query.name, &log),
-        })
-    };
-    let ours = results(ours)?;
-    let theirs = results(theirs)?;
+/// Has a system print the query's results, and returns the final rows, each with how often it is there.
+pub fn results(
+    system: &mut System,
+    query: &NexmarkQuery,
+    input: &NexmarkInput,
+) -> Result<BTreeMap<String, i64>> {
+    system.run_to_end(&query.script(input, true), query.rows(input))?;
+    let log = read_logs(&system.logs()?)?;
+    Ok(match query.upsert_key().filter(|_| system.is_flink()) {
+        Some(key) => upserted_rows(query.name, &log, key),
+        None => final_rows(query.name, &log),
+    })
+}
+
+/// Both systems must leave the same [`results`].
+pub fn compare(
+    ours: &mut System,
+    theirs: &mut System,
+    query: &NexmarkQuery,
+    input: &NexmarkInput,
+) -> Result<()> {
+    let ours = results(ours, query, input)?;
+    let theirs = results(theirs, query, input)?;
     ensure!(
         ours == theirs && !ours.is_empty(),
         "the results have {} and {} distinct rows; the first that differ: {:?}",

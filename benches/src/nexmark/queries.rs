@@ -6,8 +6,9 @@ use super::input::NexmarkTable::{Auction, Bid, Person, Side};
 use super::input::{NexmarkInput, NexmarkTable};
 
 /// A measured query.
+#[derive(Clone, Copy)]
 pub struct NexmarkQuery {
-    /// Its name.
+    /// A query whose name ends in `-ttl` has a state TTL.
     pub name: &'static str,
     pub tables: &'static [NexmarkTable],
     /// The types of its columns.
@@ -58,6 +59,10 @@ impl NexmarkQuery {
             "CREATE TABLE results ({}) WITH ('connector' = {sink})",
             columns.join(", ")
         ));
+        if self.name.ends_with("-ttl") {
+            // No row expires within a run, so the work does not depend on the machine's speed.
+            statements.insert(0, "SET 'table.exec.state.ttl' = '1 d'".to_owned());
+        }
         statements.push(format!("INSERT INTO results {}", self.select));
         test_kit::functions::declarations(self.select).replace('\n', " ") + &statements.join("; ")
     }

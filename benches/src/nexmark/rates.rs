@@ -5,9 +5,9 @@ use super::queries::NexmarkQuery;
 const FURTHER: &str = "Further rows per CPU-second";
 const WITHOUT_READING: &str = "Further rows per CPU-second without reading";
 const MEAN: &str = "Geometric mean";
-const STATEFUL_MEAN: &str = "Geometric mean of the stateful queries";
+pub const STATEFUL_MEAN: &str = "Geometric mean of the stateful queries";
 /// The queries whose state grows with the bids.
-const STATEFUL: [&str; 10] = ["q4", "q5", "q7", "q9", "q15", "q16", "q17", "q18", "q19", "q20"];
+pub const STATEFUL: [&str; 10] = ["q4", "q5", "q7", "q9", "q15", "q16", "q17", "q18", "q19", "q20"];
 /// The query that does little but read the bids.
 const READING: &str = "q2";
 
@@ -80,7 +80,7 @@ impl FurtherCosts {
 }
 
 /// The ratio of two such means is the mean of the queries' ratios.
-fn geometric_mean(rates: impl Iterator<Item = Option<f64>>) -> Option<f64> {
+pub fn geometric_mean(rates: impl Iterator<Item = Option<f64>>) -> Option<f64> {
     let logarithms: Vec<f64> = rates.map(|rate| rate.map(f64::ln)).collect::<Option<_>>()?;
     (!logarithms.is_empty()).then(|| (logarithms.iter().sum::<f64>() / logarithms.len() as f64).exp())
 }
