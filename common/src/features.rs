@@ -34,7 +34,8 @@ pub const ROW_SAMPLES: u32 = 6;
 /// From this level on a CDC source sends the cascades of foreign keys to state. Below it, the source reads its table again.
 pub const CASCADE_MARKERS: u32 = 6;
 
-/// From this level on a `jdbc` scan reads in the order of a key, and its position has that key and the table's schema.
+/// From this level on a `jdbc` scan reads in the order of a key, and its position has that key, the table's schema and
+/// the scan's `WHERE` clause. Below it, a scan has no such clause.
 pub const SCAN_KEYS: u32 = 6;
 
 /// From this level on the state of a `jdbc` sink has the styles in which its keys are spelled.

@@ -26,6 +26,7 @@ use holdfast_dataflow::graph::TableSpec;
 use holdfast_dataflow::ineffective_options::IneffectiveOption;
 use holdfast_dataflow::rejection::{Rejections, RowOrigins};
 use holdfast_dataflow::resnapshot::{TruncateContext, TruncateSinks, WrittenRows};
+use holdfast_dataflow::scan_filter::ColumnCondition;
 use holdfast_dataflow::table_check::TableFinding;
 use holdfast_dataflow::table_reload::TableReload;
 use holdfast_dataflow::takeover::{LogExtent, MidInputStart};
@@ -404,6 +405,10 @@ impl<T> Redacting<T> {
 impl Source for Deferred<Arc<dyn Source>> {
     fn properties(&self) -> SourceProperties {
         self.planned.properties()
+    }
+
+    fn can_filter(&self, condition: &ColumnCondition) -> bool {
+        self.planned.can_filter(condition)
     }
 
     fn check(&self) -> CheckResult {

@@ -14,19 +14,19 @@ use crate::rejection::{Rejections, RowOrigins};
 pub use crate::replay::{Replay, Rerun, RerunNeed};
 use crate::resnapshot::{SnapshotMarker, SnapshotSupport, TruncateContext, TruncateSinks, WrittenRows};
 pub use crate::rows::{Changelog, RowKind};
+use crate::scan_filter::ColumnCondition;
 pub use crate::source_lag::SourceLag;
 pub use crate::table_check::{CheckResult, TableFinding};
+pub use crate::table_lookup::{Lookup, LookupContext, LookupResult};
 use crate::takeover::{LogExtent, MidInputStart};
 pub use crate::wake::Wake;
 use crate::warnings::Warnings;
 use crate::write_budget::WriteBudget;
 use crate::write_lease::WriteLease;
-use arrow::array::ArrayRef;
 use arrow::record_batch::RecordBatch;
 use holdfast_common::clock::SharedClock;
 use holdfast_common::{AttemptId, CheckpointId, JobId};
 use std::collections::BTreeMap;
-use std::ops::Range;
 use std::path::PathBuf;
 use std::sync::Arc;
 use std::sync::atomic::AtomicU64;
@@ -128,6 +128,12 @@ pub trait Source: Send + Sync {
     /// What the planner and the runtime must know of the table. It does no IO.
     fn properties(&self) -> SourceProperties;
 
+    /// Whether its readers can skip rows by such a condition in [`TableSpec::scan_filter`]. A position that was stored under
+    /// one filter must stay valid under any other. It does no IO.
+    fn can_filter(&self, _condition: &ColumnCondition) -> bool {
+        false
+    }
+
     /// A reader for one subtask. `restored` holds the state of every split of every former subtask (empty on a fresh
     /// start); the reader takes those that are its own: assignment is a pure function of (split id, parallelism).
     ///
@@ -220,45 +226,6 @@ pub trait Source: Send + Sync {
             "this connector does not support lookup joins".to_owned(),
         ))
     }
-}
-
-#[derive(Clone)]
-pub struct LookupContext {
-    /// The age of what is cached.
-    pub clock: SharedClock,
-    /// For when an answer has come.
-    pub wake: Wake,
-    /// The [`Lookup::state`] of a lookup of the same table in the restored checkpoint.
-    pub restored: Option<Vec<u8>>,
-}
-
-/// Asks a table as it is now, for one batch of keys at a time. No call waits.
-pub trait Lookup: Send {
-    /// Begins to look for the keys in these columns, one key in each row. The previous request has had its result.
-    ///
-    /// # Errors
-    /// The attempt fails.
-    fn request(&mut self, keys: &[ArrayRef]) -> Result<(), ConnectorError>;
-
-    /// The result of the last request, once. Without a request it only reports failures.
-    ///
-    /// # Errors
-    /// The attempt fails.
-    fn poll_result(&mut self) -> Result<Option<LookupResult>, ConnectorError>;
-
-    /// A little state that is the same for all lookups of the table, in the connector's own versioned form.
-    fn state(&self) -> Option<Vec<u8>> {
-        None
-    }
-}
-
-/// The answer of a [`Lookup`].
-#[derive(Debug)]
-pub struct LookupResult {
-    /// Rows in the table's physical schema.
-    pub rows: RecordBatch,
-    /// For each requested key, which of them it has. A key with a NULL has none.
-    pub ranges: Vec<Range<usize>>,
 }
 
 #[derive(Clone)]

@@ -161,6 +161,8 @@ pub struct TableSpec {
     pub partitioned_by: Vec<usize>,
     /// For a source: the partitions that it need not read. Not part of the fingerprint.
     pub partition_filter: Option<crate::partition_filter::PartitionFilter>,
+    /// For a source: the rows that it need not read. Not part of the fingerprint.
+    pub scan_filter: Option<crate::scan_filter::ScanFilter>,
     /// METADATA columns: from the index in the schema to Flink's metadata key, like `timestamp` or `value.source.table`. A
     /// sink's schema has no VIRTUAL ones.
     pub metadata: BTreeMap<usize, String>,
@@ -213,6 +215,7 @@ impl Default for TableSpec {
             reload: None,
             partitioned_by: Vec::new(),
             partition_filter: None,
+            scan_filter: None,
             metadata: BTreeMap::new(),
             lengths: BTreeMap::new(),
             dead_letter: None,

@@ -1,15 +1,18 @@
 //! The task that reads a subtask's splits from the database, one after the other.
 //!
 //! A split is read in the order of a key, and resumes after the last key that it has emitted. Without a key it resumes by
-//! skipping as many rows as it has emitted, and their checksum must be unchanged (docs/internals/adr/0102).
+//! skipping as many rows as it has emitted, and their checksum must be unchanged (docs/internals/adr/0102). Those rows are
+//! counted under the `WHERE` clause that has selected them, also if the job's filter has changed (docs/internals/adr/0130).
 
+use super::condition::where_clause;
 use super::position::{RowChecksum, ScanPosition};
 use super::table::JdbcTable;
-use futures::TryStreamExt;
 use holdfast_common::features::SCAN_KEYS;
 use holdfast_dataflow::connector::{ConnectorError, SourceContext};
 use holdfast_dataflow::loss::Loss;
-use holdfast_sql_client::{Error, Range, TableLocation, TableScanner, TextRows};
+use holdfast_dataflow::scan_filter::ScanFilter;
+use holdfast_sql_client::{Error, Range, ScanCondition, ScanRows, TableLocation, TableScanner, TextRows};
+use std::collections::BTreeSet;
 use std::sync::Arc;
 use tokio::sync::mpsc;
 
@@ -28,24 +31,18 @@ pub(super) struct ScanSplit {
     pub finished: bool,
 }
 
-/// The split's position after each row of a batch.
-pub(super) struct BatchPositions {
+/// A batch, and the split's position after each of its rows.
+pub(super) struct FetchedRows {
+    /// Each has `width` values of the table's columns, and then those of the key.
+    pub rows: TextRows,
+    width: usize,
     before: ScanPosition,
     checksums: Vec<RowChecksum>,
-    keys: TextRows,
 }
 
-impl BatchPositions {
-    fn new(before: &ScanPosition) -> Self {
-        Self {
-            before: before.clone(),
-            checksums: Vec::new(),
-            keys: TextRows::new(before.key.len()),
-        }
-    }
-
-    pub(super) fn after(&self, row: usize) -> ScanPosition {
-        let key = self.keys.row(row).take(self.before.key.len());
+impl FetchedRows {
+    pub(super) fn position_after(&self, row: usize) -> ScanPosition {
+        let key = self.rows.row(row).skip(self.width).take(self.before.key.len());
         ScanPosition {
             emitted: self.checksums[row],
             last_key: key.map(|value| value.map(Vec::from)).collect(),
@@ -56,7 +53,7 @@ impl BatchPositions {
 
 pub(super) enum ScanEvent {
     /// Rows of the split with this index.
-    Rows(usize, TextRows, Box<BatchPositions>),
+    Rows(usize, Box<FetchedRows>),
     Finished(usize),
     Failed(ConnectorError),
 }
@@ -71,6 +68,7 @@ pub(super) struct JdbcFetcher {
     pub table: Arc<JdbcTable>,
     /// The indexes of the columns that are read.
     pub columns: Vec<usize>,
+    pub filter: Option<ScanFilter>,
     pub batch_rows: usize,
     /// Sorting by a key would make rows late.
     pub keeps_stored_order: bool,
@@ -101,6 +99,7 @@ impl JdbcFetcher {
         let failed = |error: Error| self.table.failed(&error);
         let opening = TableScanner::open(&self.table.remote, self.first_location.as_ref());
         let mut scanner = opening.await.map_err(failed)?;
+        let condition = self.condition(&mut scanner).await.map_err(failed)?;
         for (index, mut split) in splits
             .into_iter()
             .enumerate()
@@ -109,7 +108,10 @@ impl JdbcFetcher {
             let restored = split.position.clone();
             let mut retries = 0;
             loop {
-                match self.read(&mut scanner, index, &mut split).await {
+                match self
+                    .read(&mut scanner, condition.as_ref(), index, &mut split)
+                    .await
+                {
                     Ok(ScanOutcome::Finished) => break,
                     Ok(ScanOutcome::Changed) => self.begin_again(&mut split, &restored)?,
                     Err(error) if error.kind.is_retriable() && retries < RETRIES_MAX => {
@@ -123,6 +125,27 @@ impl JdbcFetcher {
             self.send(ScanEvent::Finished(index)).await;
         }
         Ok(())
+    }
+
+    /// The `WHERE` clause for the job's filter, if the server can evaluate any of it.
+    async fn condition(&self, scanner: &mut TableScanner) -> Result<Option<Arc<str>>, Error> {
+        let Some(filter) = self
+            .filter
+            .as_ref()
+            .filter(|_| self.context.feature_level >= SCAN_KEYS)
+        else {
+            return Ok(None);
+        };
+        let tested: BTreeSet<usize> = filter
+            .conditions()
+            .iter()
+            .map(|condition| condition.column)
+            .collect();
+        let columns = scanner.comparable(&Vec::from_iter(tested)).await?;
+        let Some(sql) = where_clause(filter, &columns) else {
+            return Ok(None);
+        };
+        Ok(scanner.accepts(&sql).await?.then(|| sql.into()))
     }
 
     /// Resets a split whose emitted rows have changed, if a user has accepted that they are repeated.
@@ -163,6 +186,7 @@ impl JdbcFetcher {
     async fn read(
         &self,
         scanner: &mut TableScanner,
+        condition: Option<&Arc<str>>,
         index: usize,
         split: &mut ScanSplit,
     ) -> Result<ScanOutcome, Error> {
@@ -180,42 +204,85 @@ impl JdbcFetcher {
         } else {
             None
         };
+        let is_counted = position.emitted.rows > 0 && bound.is_none();
+        if !is_counted {
+            position.condition = condition.cloned();
+        }
+        let stored = position.condition.clone();
+        // A former clause only finds the end of the emitted rows: the job may now keep rows that it does not select.
+        let is_former = stored.is_some() && stored.as_ref() != condition;
+        let scan_condition = stored.as_deref().map(|sql| match is_former {
+            true => ScanCondition::Marks(sql),
+            false => ScanCondition::Selects(sql),
+        });
         let mut rows = scanner
-            .scan(&self.columns, range, &position.key, bound.as_ref())
+            .scan(
+                &self.columns,
+                range,
+                &position.key,
+                bound.as_ref(),
+                scan_condition,
+            )
             .await?;
         // A scan without columns has one NULL in each row.
         let width = self.columns.len().max(1);
-        let mut checksum = bound.map_or_else(RowChecksum::default, |_| position.emitted);
-        while checksum.rows < position.emitted.rows
-            && let Some(row) = rows.try_next().await?
-        {
-            checksum.add(&row[..width]);
-        }
-        if checksum != position.emitted {
+        if is_counted && !skip_emitted(&mut rows, width, is_former, position).await? {
             return Ok(ScanOutcome::Changed);
         }
+        let mut checksum = position.emitted;
         loop {
-            let mut batch = TextRows::new(width);
-            let mut positions = Box::new(BatchPositions::new(position));
+            let mut batch = Box::new(FetchedRows {
+                rows: rows.buffer(),
+                width,
+                before: position.clone(),
+                checksums: Vec::new(),
+            });
             let mut has_ended = false;
-            while batch.count() < self.batch_rows && batch.bytes() < BATCH_BYTES_MAX {
-                let Some(row) = rows.try_next().await? else {
-                    has_ended = true;
+            while batch.checksums.len() < self.batch_rows && batch.rows.bytes() < BATCH_BYTES_MAX {
+                has_ended = !rows.append_next(&mut batch.rows).await?;
+                if has_ended {
                     break;
-                };
-                let (values, key) = row.split_at(width);
-                checksum.add(values);
-                positions.checksums.push(checksum);
-                values.iter().for_each(|value| batch.push(value.as_deref()));
-                key.iter().for_each(|value| positions.keys.push(value.as_deref()));
+                }
+                checksum.add(batch.rows.row(batch.checksums.len()).take(width));
+                batch.checksums.push(checksum);
             }
-            if let Some(last) = batch.count().checked_sub(1) {
-                *position = positions.after(last);
-                self.send(ScanEvent::Rows(index, batch, positions)).await;
+            if let Some(last) = batch.checksums.len().checked_sub(1) {
+                *position = batch.position_after(last);
+                self.send(ScanEvent::Rows(index, batch)).await;
             }
             if has_ended {
                 return Ok(ScanOutcome::Finished);
             }
         }
     }
+}
+
+/// Reads up to the last emitted row. Returns whether the emitted rows are unchanged. If the rows are marked by the position's
+/// condition, the position then counts all rows up to there, and has no condition.
+async fn skip_emitted(
+    rows: &mut ScanRows<'_>,
+    width: usize,
+    is_marked: bool,
+    position: &mut ScanPosition,
+) -> Result<bool, Error> {
+    let mut selected = RowChecksum::default();
+    let mut all = RowChecksum::default();
+    let mut row = rows.buffer();
+    while selected.rows < position.emitted.rows && rows.append_next(&mut row).await? {
+        if is_marked {
+            all.add(row.row(0).take(width));
+        }
+        if !is_marked || row.row(0).last().flatten().is_some() {
+            selected.add(row.row(0).take(width));
+        }
+        row.clear();
+    }
+    if selected != position.emitted {
+        return Ok(false);
+    }
+    if is_marked {
+        position.emitted = all;
+        position.condition = None;
+    }
+    Ok(true)
 }

@@ -6,6 +6,7 @@ mod cache;
 mod cascade;
 mod catalog;
 mod check;
+mod condition;
 mod context;
 pub mod decode;
 mod encode;

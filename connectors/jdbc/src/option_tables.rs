@@ -29,8 +29,8 @@ pub(crate) const JDBC: OptionTable = option_table! { "jdbc":
         "Split a scan into ranges of a numeric column, which subtasks read in parallel. As in Flink, rows with NULL or \
         with a value outside the bounds are not read.";
     Used ["scan.fetch-size"] = "`4096`", "The rows per batch, at most 4096";
-    Ignored ["driver", "scan.auto-commit", "filter.handling.policy"],
-        "Ignored. A scan always streams its rows, and Holdfast evaluates `WHERE` itself.";
+    Used ["filter.handling.policy"] = "`always`", "With `never`, a scan sends no [filter](#filter-pushdown) to the server.";
+    Ignored ["driver", "scan.auto-commit"], "Ignored. A scan always streams its rows.";
 };
 
 pub(crate) const LOOKUP: OptionTable = option_table! { "jdbc-lookup":

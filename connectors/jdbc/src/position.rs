@@ -1,11 +1,14 @@
 //! Where the scan of one split continues, and how checkpoints store that. Pure.
 
 use holdfast_sql_client::TableLocation;
+use std::sync::Arc;
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
 /// Only [`RowChecksum`]. Release 0.5.0 reads no other version.
 const CHECKSUM_VERSION: u8 = 1;
 const KEY_VERSION: u8 = 2;
+/// As [`KEY_VERSION`], with a condition before the other fields.
+const CONDITION_VERSION: u8 = 3;
 /// In place of a field's length.
 const NULL_LENGTH: u32 = u32::MAX;
 
@@ -18,8 +21,8 @@ pub(super) struct RowChecksum {
 }
 
 impl RowChecksum {
-    pub(super) fn add(&mut self, row: &[Option<Vec<u8>>]) {
-        let hash = row.iter().fold(0, |hash: u64, value| match value {
+    pub(super) fn add<'a>(&mut self, row: impl IntoIterator<Item = Option<&'a [u8]>>) {
+        let hash = row.into_iter().fold(0, |hash: u64, value| match value {
             Some(text) => xxh3_64_with_seed(text, hash),
             None => xxh3_64_with_seed(b"", !hash),
         });
@@ -31,6 +34,8 @@ impl RowChecksum {
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub(super) struct ScanPosition {
     pub emitted: RowChecksum,
+    /// The `WHERE` clause of the scan whose rows `emitted` counts.
+    pub condition: Option<Arc<str>>,
     /// The database's names of the columns that order the rows. Empty for the order in which they are stored.
     pub key: Vec<String>,
     /// Their values in the last emitted row.
@@ -69,17 +74,21 @@ fn fields(mut bytes: &[u8]) -> Option<Vec<Option<&[u8]>>> {
 impl ScanPosition {
     pub(super) fn encode(&self) -> Vec<u8> {
         let is_checksum = self.key.is_empty() && self.location.is_none() && self.losses == 0;
-        let mut bytes = vec![if is_checksum {
-            CHECKSUM_VERSION
-        } else {
-            KEY_VERSION
-        }];
+        let version = match self.condition {
+            Some(_) => CONDITION_VERSION,
+            None if is_checksum => CHECKSUM_VERSION,
+            None => KEY_VERSION,
+        };
+        let mut bytes = vec![version];
         bytes.extend(self.emitted.rows.to_le_bytes());
         bytes.extend(self.emitted.sum.to_le_bytes());
-        if is_checksum {
+        if version == CHECKSUM_VERSION {
             return bytes;
         }
         bytes.extend(self.losses.to_le_bytes());
+        if let Some(condition) = &self.condition {
+            put_field(&mut bytes, Some(condition.as_bytes()));
+        }
         put_field(
             &mut bytes,
             self.location.as_ref().map(TableLocation::encode).as_deref(),
@@ -100,11 +109,15 @@ impl ScanPosition {
             },
             ..Self::default()
         };
-        if version != KEY_VERSION {
+        if version != KEY_VERSION && version != CONDITION_VERSION {
             return (version == CHECKSUM_VERSION && bytes.is_empty()).then_some(position);
         }
         position.losses = u32::from_le_bytes(take(&mut bytes)?);
         let fields = fields(bytes)?;
+        let (condition, fields) = fields.split_at_checked(usize::from(version == CONDITION_VERSION))?;
+        if let [condition] = condition {
+            position.condition = Some(str::from_utf8((*condition)?).ok()?.into());
+        }
         let (location, key) = fields.split_first()?;
         position.location = location.and_then(TableLocation::decode);
         for column in key.chunks(2) {

@@ -1,7 +1,8 @@
 //! The source: divides a table into splits, and converts the fetched rows into batches on the slot thread.
 
+use super::condition;
 use super::decode::{self, JdbcDecodeError};
-use super::fetcher::{BatchPositions, JdbcFetcher, ScanEvent, ScanSplit};
+use super::fetcher::{FetchedRows, JdbcFetcher, ScanEvent, ScanSplit};
 use super::lookup::{JdbcLookup, LookupOptions};
 use super::position::ScanPosition;
 use super::table::{self, JdbcTable};
@@ -15,6 +16,7 @@ use holdfast_dataflow::connector::{
 use holdfast_dataflow::graph::TableSpec;
 use holdfast_dataflow::options::Options;
 use holdfast_dataflow::resnapshot::SnapshotSupport;
+use holdfast_dataflow::scan_filter::{ColumnCondition, ScanFilter};
 use holdfast_dataflow::table_check::CHECK_REQUEST_TIMEOUT;
 use holdfast_sql_client::{Range, TextRows};
 use std::collections::BTreeMap;
@@ -38,6 +40,8 @@ pub(crate) struct JdbcSource {
     partitions: Arc<[Option<Range>]>,
     batch_rows: usize,
     needs_order: bool,
+    pushes_filters: bool,
+    filter: Option<ScanFilter>,
     /// They matter only to a lookup join.
     lookup: Result<LookupOptions, ConnectorError>,
 }
@@ -56,11 +60,16 @@ impl JdbcSource {
             batch_rows: table::rows(&options, "scan.fetch-size", 0)?
                 .map_or(BATCH_ROWS, |rows| rows.min(BATCH_ROWS)),
             needs_order: spec.needs_order,
+            // Running jobs may have any value, which had no effect.
+            pushes_filters: !options
+                .text("filter.handling.policy")
+                .is_some_and(|policy| policy.trim().eq_ignore_ascii_case("never")),
+            filter: spec.scan_filter.clone(),
             lookup: LookupOptions::new(&options),
         })
     }
 
-    /// Rows of the columns that are read, as the table's.
+    /// Rows that begin with the columns that are read, as the table's.
     pub(super) fn batch(&self, rows: &TextRows) -> Result<RecordBatch, ConnectorError> {
         self.decode(rows)
             .map_err(|reason| ConnectorError::data(format!("{}: {reason}", self.table)).caused_by(reason))
@@ -142,6 +151,10 @@ impl Source for JdbcSource {
         }
     }
 
+    fn can_filter(&self, condition: &ColumnCondition) -> bool {
+        self.pushes_filters && condition::is_supported(condition)
+    }
+
     fn check(&self) -> CheckResult {
         let source = self.clone();
         let outcome = holdfast_runtime::io_pool::block_on(2 * CHECK_REQUEST_TIMEOUT, move || async move {
@@ -211,6 +224,7 @@ impl Source for JdbcSource {
         let fetcher = JdbcFetcher {
             table: self.table.clone(),
             columns: self.columns.clone(),
+            filter: self.filter.clone(),
             batch_rows: self.batch_rows,
             keeps_stored_order: self.needs_order,
             first_location,
@@ -240,7 +254,7 @@ struct JdbcReader {
 struct PendingRows {
     split: usize,
     rows: RecordBatch,
-    positions: Box<BatchPositions>,
+    fetched: Box<FetchedRows>,
     emitted: usize,
 }
 
@@ -252,7 +266,7 @@ impl JdbcReader {
             rows: pending.rows.slice(pending.emitted, count),
         };
         pending.emitted += count;
-        self.splits[pending.split].position = pending.positions.after(pending.emitted - 1);
+        self.splits[pending.split].position = pending.fetched.position_after(pending.emitted - 1);
         self.pending = (pending.emitted < pending.rows.num_rows()).then_some(pending);
         SourcePoll::Batch(batch)
     }
@@ -265,17 +279,19 @@ impl SourceReader for JdbcReader {
         }
         let table = &self.source.table;
         match self.arrivals.try_recv() {
-            Ok(ScanEvent::Rows(split, rows, positions)) => {
+            Ok(ScanEvent::Rows(split, fetched)) => {
                 let pending = PendingRows {
                     split,
-                    rows: self.source.batch(&rows)?,
-                    positions,
+                    rows: self.source.batch(&fetched.rows)?,
+                    fetched,
                     emitted: 0,
                 };
                 Ok(self.emit(pending, max_rows))
             }
             Ok(ScanEvent::Finished(split)) => {
                 self.splits[split].finished = true;
+                // A clause may be long, and a scan may have thousands of splits.
+                self.splits[split].position.condition = None;
                 Ok(SourcePoll::SplitFinished(split))
             }
             Ok(ScanEvent::Failed(error)) => Err(error),

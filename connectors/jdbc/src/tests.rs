@@ -64,9 +64,9 @@ fn values_that_do_not_fit_are_refused() {
 
 #[test]
 fn positions_round_trip_and_distinguish_null_from_empty() {
-    let [null, empty] = [None, Some(Vec::new())].map(|value| {
+    let [null, empty] = [None, Some(&b""[..])].map(|value| {
         let mut position = ScanPosition::default();
-        position.emitted.add(&[value]);
+        position.emitted.add([value]);
         position
     });
     assert_ne!(null, empty);
@@ -78,7 +78,11 @@ fn positions_round_trip_and_distinguish_null_from_empty() {
         losses: 3,
         ..empty
     };
-    for position in [null, by_key] {
+    let filtered = [&null, &by_key].map(|position| ScanPosition {
+        condition: Some("\"id\" = 7".into()),
+        ..position.clone()
+    });
+    for position in [null, by_key].into_iter().chain(filtered) {
         assert_eq!(ScanPosition::decode(&position.encode()), Some(position));
     }
     assert_eq!(ScanPosition::decode(&[2; 17]), None);

@@ -3,16 +3,74 @@
 //! A scan has the order of a key, after any value of which it can continue, or else the order in which the rows are stored.
 
 use crate::connection::{SqlConnection, with_timeout};
-use crate::{DeclaredType, Error, SqlDialect, TableDefinition, TableLocation, mysql, postgres};
+use crate::{
+    ComparableColumn, ComparableType, DeclaredType, Error, SqlDialect, TableDefinition, TableLocation,
+    TextRows, mysql, postgres,
+};
 use futures::stream::LocalBoxStream;
-use futures::{StreamExt, TryStreamExt};
+use futures::{FutureExt, StreamExt, TryStreamExt};
+use std::collections::BTreeMap;
 use std::time::Duration;
+use tokio_postgres::SimpleQueryRow;
 
 /// The longest wait for a row: a view may compute for long before its first one.
 const ROW_DEADLINE: Duration = Duration::from_secs(3600);
 const LABEL: &str = "scan";
 
 pub(crate) type RowStream<'a> = LocalBoxStream<'a, Result<Vec<Option<Vec<u8>>>, Error>>;
+pub(crate) type ServerRows<'a> = LocalBoxStream<'a, Result<ServerRow, Error>>;
+
+/// A row as its driver has it.
+pub(crate) enum ServerRow {
+    Postgres(SimpleQueryRow),
+    MySql(Vec<Option<Vec<u8>>>),
+}
+
+/// The rows of a scan that is in flight.
+pub struct ScanRows<'a> {
+    rows: ServerRows<'a>,
+    width: usize,
+    deadline: Duration,
+}
+
+impl ScanRows<'_> {
+    /// An empty buffer for its rows.
+    #[must_use]
+    pub fn buffer(&self) -> TextRows {
+        TextRows::new(self.width)
+    }
+
+    /// Appends the next row to a [`Self::buffer`]. Returns `false` at the end.
+    ///
+    /// # Errors
+    /// If the server refuses or falls silent.
+    pub async fn append_next(&mut self, buffer: &mut TextRows) -> Result<bool, Error> {
+        // Most rows have arrived already, and need no timer.
+        let row = match self.rows.try_next().now_or_never() {
+            Some(row) => row?,
+            None => with_timeout(self.deadline, self.rows.try_next()).await?,
+        };
+        match row {
+            None => return Ok(false),
+            Some(ServerRow::Postgres(row)) => {
+                for at in 0..self.width {
+                    buffer.push(row.try_get(at)?.map(str::as_bytes));
+                }
+            }
+            Some(ServerRow::MySql(values)) => values.iter().for_each(|value| buffer.push(value.as_deref())),
+        }
+        Ok(true)
+    }
+}
+
+/// What a scan does with a condition in SQL.
+#[derive(Debug, Clone, Copy)]
+pub enum ScanCondition<'a> {
+    /// It returns the rows that meet it.
+    Selects(&'a str),
+    /// It returns all rows, each with a last value that is NULL unless the row meets it.
+    Marks(&'a str),
+}
 
 /// A part of a table, by the values of a numeric column.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -51,6 +109,17 @@ pub struct TableScanner {
 
 fn row_deadline(table: &TableDefinition) -> Duration {
     table.database.socket_timeout.unwrap_or(ROW_DEADLINE)
+}
+
+/// `None` for a permanent error. The scan then has no condition, and reports what is wrong with the table itself.
+fn unless_refused<T>(result: Result<T, Error>) -> Result<Option<T>, Error> {
+    match result {
+        Err(error) if error.kind.is_permanent() => {
+            tracing::warn!(%error, "the scan reads all rows, because the server cannot evaluate its filter");
+            Ok(None)
+        }
+        result => result.map(Some),
+    }
 }
 
 impl TableScanner {
@@ -126,6 +195,59 @@ impl TableScanner {
         names.iter().map(|name| dialect.quote(name)).collect()
     }
 
+    /// Those of the columns at `indexes` that a condition may test. None if the server does not show their types.
+    ///
+    /// # Errors
+    /// If the server falls silent.
+    pub async fn comparable(
+        &mut self,
+        indexes: &[usize],
+    ) -> Result<BTreeMap<usize, ComparableColumn>, Error> {
+        let table = &self.table;
+        let deadline = row_deadline(table);
+        let stored = match &mut self.connection {
+            SqlConnection::Postgres(postgres) => {
+                with_timeout(deadline, postgres.key_types(table, indexes)).await
+            }
+            SqlConnection::MySql(mysql) => with_timeout(deadline, mysql.columns(table)).await,
+        };
+        let stored = unless_refused(stored)?.unwrap_or_default();
+        let dialect = table.database.dialect;
+        let comparable = |index: &usize| {
+            let column = stored.get(*index)?;
+            let data_type = match dialect {
+                SqlDialect::Postgres => ComparableType::of_postgres(column)?,
+                SqlDialect::MySql => {
+                    ComparableType::of_mysql(column, !self.has_indexes, table.has_instants())?
+                }
+            };
+            let name = table.column(*index);
+            Some((
+                *index,
+                ComparableColumn {
+                    dialect,
+                    name,
+                    data_type,
+                },
+            ))
+        };
+        Ok(indexes.iter().filter_map(comparable).collect())
+    }
+
+    /// Whether the server accepts a condition. It refuses a text that the column's encoding lacks, for example.
+    ///
+    /// # Errors
+    /// If the server falls silent.
+    pub async fn accepts(&mut self, condition: &str) -> Result<bool, Error> {
+        let deadline = row_deadline(&self.table);
+        let sql = self.select(&["''".to_owned()], "", None, &[condition]) + " LIMIT 0";
+        let answer = match &mut self.connection {
+            SqlConnection::Postgres(postgres) => with_timeout(deadline, postgres.texts(&sql)).await,
+            SqlConnection::MySql(mysql) => with_timeout(deadline, mysql.texts(&sql)).await,
+        };
+        Ok(unless_refused(answer)?.is_some())
+    }
+
     /// The bound that separates the rows after the value `last` of `key` from those up to it. `None` if no bound does, because
     /// a declared key is repeated or NULL in the database, or because the key's text does not identify its value.
     ///
@@ -146,10 +268,12 @@ impl TableScanner {
         let equal: Vec<_> = pairs().map(|(name, value)| format!("{name} = {value}")).collect();
         let null: Vec<_> = columns.iter().map(|name| format!("{name} IS NULL")).collect();
         let condition = format!("({} OR {})", equal.join(" AND "), null.join(" OR "));
-        let sql = self.select(&columns, "", range, Some(&condition)) + " LIMIT 2";
+        let sql = self.select(&columns, "", range, &[&condition]) + " LIMIT 2";
         let kinds = vec![DeclaredType::Text; key.len()];
-        let found: Vec<_> = self.rows(sql, kinds, false).await?.try_collect().await?;
-        if found.len() > 1 || found.iter().flatten().any(Option::is_none) {
+        let mut rows = self.rows(sql, kinds, false).await?;
+        let mut found = rows.buffer();
+        while rows.append_next(&mut found).await? {}
+        if found.count() > 1 || (found.count() == 1 && found.row(0).any(|value| value.is_none())) {
             return Ok(None);
         }
         // MariaDB uses no index for a comparison of rows.
@@ -188,15 +312,13 @@ impl TableScanner {
         })
     }
 
-    fn select(
-        &self,
-        columns: &[String],
-        hint: &str,
-        range: Option<&Range>,
-        condition: Option<&str>,
-    ) -> String {
+    fn select(&self, columns: &[String], hint: &str, range: Option<&Range>, conditions: &[&str]) -> String {
         let range = range.map(|range| range.condition(self.table.database.dialect));
-        let conditions: Vec<_> = range.as_deref().into_iter().chain(condition).collect();
+        let conditions: Vec<_> = range
+            .as_deref()
+            .into_iter()
+            .chain(conditions.iter().copied())
+            .collect();
         let keyword = if conditions.is_empty() { "" } else { "WHERE " };
         format!(
             "SELECT {} FROM {}{hint}\n{keyword}{}",
@@ -217,12 +339,19 @@ impl TableScanner {
         range: Option<&Range>,
         key: &[String],
         after: Option<&KeyBound>,
-    ) -> Result<RowStream<'_>, Error> {
+        condition: Option<ScanCondition<'_>>,
+    ) -> Result<ScanRows<'_>, Error> {
         let table = &self.table;
         let mut columns: Vec<_> = indexes.iter().map(|index| table.column(*index)).collect();
         let mut kinds: Vec<_> = indexes.iter().map(|index| table.columns[*index].kind).collect();
         columns.extend(indexes.is_empty().then(|| "NULL".to_owned()));
         columns.extend(self.quoted(key));
+        let mut conditions = Vec::from_iter(after.map(|bound| bound.0.as_str()));
+        match condition {
+            Some(ScanCondition::Selects(sql)) => conditions.push(sql),
+            Some(ScanCondition::Marks(sql)) => columns.push(format!("CASE WHEN {sql} THEN 1 END")),
+            None => {}
+        }
         kinds.resize(columns.len(), DeclaredType::Text);
         let order = if key.is_empty() {
             self.clustered_key()
@@ -236,7 +365,7 @@ impl TableScanner {
         } else {
             ""
         };
-        let mut sql = self.select(&columns, hint, range, after.map(|bound| bound.0.as_str()));
+        let mut sql = self.select(&columns, hint, range, &conditions);
         if !order.is_empty() {
             sql = format!("{sql} ORDER BY {}", self.quoted(&order).join(", "));
         }
@@ -248,21 +377,22 @@ impl TableScanner {
         sql: String,
         kinds: Vec<DeclaredType>,
         reads_stored_order: bool,
-    ) -> Result<RowStream<'_>, Error> {
+    ) -> Result<ScanRows<'_>, Error> {
         let deadline = row_deadline(&self.table);
+        let width = kinds.len();
         let rows = match &mut self.connection {
             SqlConnection::Postgres(postgres) => {
                 with_timeout(deadline, postgres.scan(&sql, reads_stored_order)).await?
             }
             SqlConnection::MySql(mysql) => {
-                with_timeout(deadline, mysql.scan(&self.table, kinds, sql)).await?
+                let rows = with_timeout(deadline, mysql.scan(&self.table, kinds, sql)).await?;
+                rows.map_ok(ServerRow::MySql).boxed_local()
             }
         };
-        let timed = futures::stream::try_unfold(rows, move |mut rows| async move {
-            Ok(with_timeout(deadline, rows.try_next())
-                .await?
-                .map(|row| (row, rows)))
-        });
-        Ok(timed.boxed_local())
+        Ok(ScanRows {
+            rows,
+            width,
+            deadline,
+        })
     }
 }

@@ -93,6 +93,12 @@ impl TableDefinition {
         })
     }
 
+    /// Whether a column is an instant, for which a session of MySQL is in UTC.
+    pub(crate) fn has_instants(&self) -> bool {
+        let mut kinds = self.columns.iter().map(|column| column.kind);
+        kinds.any(|kind| matches!(kind, DeclaredType::Timestamp { is_instant: true, .. }))
+    }
+
     pub(crate) fn all(&self) -> Vec<usize> {
         (0..self.columns.len()).collect()
     }

@@ -18,6 +18,7 @@ use holdfast_dataflow::connector::{
 };
 use holdfast_dataflow::graph::TableSpec;
 use holdfast_dataflow::resnapshot::{ResnapshotEffect, SnapshotSupport};
+use holdfast_dataflow::scan_filter::ColumnCondition;
 use holdfast_dataflow::takeover::LogExtent;
 use reader::TruncatingReader;
 use std::collections::BTreeMap;
@@ -54,6 +55,10 @@ fn without_tallies(splits: &[SplitState]) -> Vec<SplitState> {
 impl Source for TruncatingSource {
     fn properties(&self) -> SourceProperties {
         self.inner.properties()
+    }
+
+    fn can_filter(&self, condition: &ColumnCondition) -> bool {
+        self.inner.can_filter(condition)
     }
 
     fn check(&self) -> CheckResult {

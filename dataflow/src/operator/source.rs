@@ -70,6 +70,9 @@ impl OperatorProperties for SourceSpec {
         if let Some(filter) = &self.table.partition_filter {
             let _ = write!(text, "; partitions {}", filter.describe());
         }
+        if let Some(filter) = &self.table.scan_filter {
+            let _ = write!(text, "; filter {}", filter.describe());
+        }
         if let Some(computed) = &self.computed {
             let _ = write!(text, "; columns {}", computed.clauses(context));
         }

@@ -15,9 +15,11 @@ pub(crate) mod keyless_joins;
 mod late_filters;
 mod nodes;
 mod partition_pruning;
+mod pushdown;
 mod reads;
 mod retractions;
 mod rewrite;
+mod scan_filter;
 mod sink;
 mod slots;
 mod time_precision;
@@ -34,7 +36,7 @@ use crate::settings;
 use crate::warning::PlanWarning;
 use dag::Dag;
 use datafusion_common::tree_node::TreeNode;
-use datafusion_expr::{Expr, LogicalPlan};
+use datafusion_expr::LogicalPlan;
 use emit::EmitStrategy;
 use exec_options::ExecOptions;
 use holdfast_common::config::{Configuration, options};
@@ -54,8 +56,8 @@ struct Lowering<'a> {
     registry: &'a dyn ConnectorRegistry,
     dag: Dag,
     read: ReadColumns,
-    /// By their ids, the sources of partitioned tables with their columns, as expressions over the physical ones.
-    partitioned: BTreeMap<usize, Vec<Expr>>,
+    /// The sources by their ids.
+    sources: BTreeMap<usize, pushdown::ScannedSource>,
     /// `table.local-time-zone`.
     zone: Zone,
     exec_options: ExecOptions,
@@ -168,7 +170,7 @@ pub(crate) fn lower(
         registry,
         dag: Dag::default(),
         read,
-        partitioned: BTreeMap::new(),
+        sources: BTreeMap::new(),
         zone,
         exec_options: match is_batch {
             true => ExecOptions::of(config)?.without_ttl(),
@@ -191,7 +193,7 @@ pub(crate) fn lower(
     }
     warnings.append(&mut lowering.emit.warnings);
     let mut dag = lowering.dag;
-    partition_pruning::mark(&mut dag, &lowering.partitioned);
+    pushdown::mark(&mut dag, &lowering.sources);
     dag.absorb_projections();
     warnings.extend(ttl_warnings::warnings(
         &dag,

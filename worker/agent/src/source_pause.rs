@@ -16,6 +16,7 @@ use holdfast_dataflow::connector::{
 };
 use holdfast_dataflow::rejection::RowOrigins;
 use holdfast_dataflow::resnapshot::TruncateSinks;
+use holdfast_dataflow::scan_filter::ColumnCondition;
 use holdfast_dataflow::takeover::{LogExtent, MidInputStart};
 use parking_lot::Mutex;
 use std::collections::BTreeMap;
@@ -111,6 +112,10 @@ struct PausableSource {
 impl Source for PausableSource {
     fn properties(&self) -> SourceProperties {
         self.source.properties()
+    }
+
+    fn can_filter(&self, condition: &ColumnCondition) -> bool {
+        self.source.can_filter(condition)
     }
 
     fn reader(

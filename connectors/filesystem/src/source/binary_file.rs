@@ -72,6 +72,7 @@ pub(super) fn open(
         }),
         skip: position.offset,
         columns: Some(&table.origins.content),
+        filter: table.scan_filter.as_deref(),
         report: Arc::new(move |warning| {
             warnings.report(warning.what, warning.count, || {
                 format!("{name}: {}", warning.example)

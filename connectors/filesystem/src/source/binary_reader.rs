@@ -381,6 +381,7 @@ impl BinaryReader {
                         break;
                     }
                 }
+                Some(RowChunk::Skipped(rows)) => split.position.offset += rows,
                 None => {
                     self.finish(number);
                     break;

@@ -115,6 +115,11 @@ impl ColumnSources {
         })
     }
 
+    /// Whether the column with this index is decoded from files.
+    pub(super) fn is_content(&self, column: usize) -> bool {
+        matches!(self.origins.get(column), Some(ColumnSource::Content(_)))
+    }
+
     /// The table's rows, from the decoded columns of a file.
     pub(super) fn complete(
         &self,

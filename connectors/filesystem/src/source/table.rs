@@ -27,6 +27,7 @@ use holdfast_dataflow::connector::{
 };
 use holdfast_dataflow::graph::TableSpec;
 use holdfast_dataflow::resnapshot::SnapshotSupport;
+use holdfast_dataflow::scan_filter::{ColumnCondition, ScanFilter};
 use holdfast_formats::FileCodec;
 use holdfast_runtime::security::cluster_files::ClusterFiles;
 use holdfast_storage::StoreSettings;
@@ -62,6 +63,8 @@ pub(super) struct FileTable {
     pruner: Option<Arc<PartitionPruner>>,
     /// The restored splits in pruned partitions that this reader carries from checkpoint to checkpoint.
     pruned: Vec<SplitState>,
+    /// Conditions on the columns that are decoded from files.
+    pub(super) scan_filter: Option<Arc<ScanFilter>>,
     pub(super) snapshot_risk: SnapshotRisk,
     /// The table's name in the script.
     pub(super) sql_name: String,
@@ -119,6 +122,7 @@ impl FileSource {
                 pattern,
                 pruner: pruner.map(Arc::new),
                 pruned: Vec::new(),
+                scan_filter: table.scan_filter.clone().map(Arc::new),
                 snapshot_risk: SnapshotRisk::of(table),
                 sql_name: table.name.clone(),
             },
@@ -213,6 +217,12 @@ impl Source for FileSource {
             leftover: None,
             has_lookup: Ok(false),
         }
+    }
+
+    fn can_filter(&self, condition: &ColumnCondition) -> bool {
+        matches!(&self.format, FileCodec::Binary(format) if format.has_statistics())
+            && self.table.origins.is_content(condition.column)
+            && !condition.field.data_type().is_nested()
     }
 
     fn check(&self) -> CheckResult {

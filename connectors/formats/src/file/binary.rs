@@ -11,6 +11,7 @@ use arrow::record_batch::RecordBatch;
 use arrow::util::display::{ArrayFormatter, FormatOptions};
 use holdfast_dataflow::connector::ConnectorError;
 use holdfast_dataflow::options::Options;
+use holdfast_dataflow::scan_filter::ScanFilter;
 use std::fs::File;
 use std::ops::Range;
 use std::path::Path;
@@ -29,6 +30,8 @@ pub enum RowChunk {
         /// Its content, for the dead-letter table.
         bytes: Vec<u8>,
     },
+    /// So many rows that fail [`Selection::filter`]. A position counts them, so it is valid under any filter.
+    Skipped(u64),
 }
 
 pub type RowChunks = Box<dyn Iterator<Item = Result<RowChunk, FileError>> + Send>;
@@ -56,6 +59,8 @@ pub struct Selection<'a> {
     pub skip: u64,
     /// Columns by name; `None` for all.
     pub columns: Option<&'a Schema>,
+    /// Rows that fail it may be skipped. Its columns are among `columns`.
+    pub filter: Option<&'a ScanFilter>,
     /// Called while the rows are decoded.
     pub report: ReportWarning,
 }
@@ -70,6 +75,11 @@ pub trait BinaryCodec: Send + Sync {
 
     /// Whether a reader can begin in the middle of a file.
     fn is_splittable(&self) -> bool;
+
+    /// Whether its files have statistics by which a reader applies [`Selection::filter`].
+    fn has_statistics(&self) -> bool {
+        false
+    }
 
     /// A hash that identifies a file, and does not change when rows are appended. `None` if the file is incomplete.
     fn fingerprint(&self, file: &InputFile, size: u64) -> Result<Option<u64>, FileError>;
@@ -142,6 +152,7 @@ pub fn preview_file(path: &Path, most: usize) -> Option<std::io::Result<(u64, Ve
             bytes: 0..file.size()?,
             skip: 0,
             columns: None,
+            filter: None,
             report: Arc::new(|_| {}),
         };
         let (mut chunks, mut lines) = (format.read(file.clone(), &selection)?.chunks, Vec::new());
@@ -155,6 +166,7 @@ pub fn preview_file(path: &Path, most: usize) -> Option<std::io::Result<(u64, Ve
             let rows = match chunk {
                 RowChunk::Rows(rows) => rows,
                 RowChunk::Unreadable { reason, .. } => return Err(FileError::UnreadableRow(reason)),
+                RowChunk::Skipped(_) => continue,
             };
             let columns = rows
                 .columns()

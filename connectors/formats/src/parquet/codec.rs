@@ -1,9 +1,11 @@
 //! Parquet files. The library is used with one reader type and one writer type, since each further one is compiled anew.
 
+use super::dictionaries::is_nearly_unique;
 use super::read;
 use crate::error::{ConversionError, FileError};
 use crate::file::binary::{BinaryCodec, BinaryEncoder, EncoderFactory, OpenedFile, Selection, bytes_at};
 use crate::file::input::InputFile;
+use arrow::array::ArrayRef;
 use arrow::compute::{CastOptions, cast_with_options};
 use arrow::datatypes::{DataType, FieldRef, Fields, Schema, SchemaRef, TimeUnit};
 use arrow::record_batch::RecordBatch;
@@ -14,6 +16,7 @@ use parquet::arrow::ArrowWriter;
 use parquet::arrow::arrow_writer::ArrowWriterOptions;
 use parquet::basic::{Compression, GzipLevel, ZstdLevel};
 use parquet::file::properties::{WriterProperties, WriterVersion};
+use parquet::schema::types::ColumnPath;
 use std::sync::Arc;
 
 const MAGIC: &[u8] = b"PAR1";
@@ -34,6 +37,10 @@ impl BinaryCodec for ParquetCodec {
     }
 
     fn is_splittable(&self) -> bool {
+        true
+    }
+
+    fn has_statistics(&self) -> bool {
         true
     }
 
@@ -76,13 +83,9 @@ impl BinaryCodec for ParquetCodec {
             .collect();
         let (schema, properties) = (Arc::new(Schema::new(fields)), properties(options)?);
         Ok(Box::new(move || {
-            let options = ArrowWriterOptions::new()
-                .with_properties(properties.clone())
-                .with_skip_arrow_metadata(true);
-            let writer = ArrowWriter::try_new_with_options(Vec::new(), schema.clone(), options)
-                .map_err(FileError::encode)?;
             Ok(Box::new(ParquetEncoder {
-                writer,
+                writer: None,
+                properties: properties.clone(),
                 schema: schema.clone(),
             }))
         }))
@@ -144,14 +147,38 @@ fn properties(options: &Options<'_>) -> Result<WriterProperties, ConnectorError>
 }
 
 struct ParquetEncoder {
-    /// It counts its offsets itself, so that what it has written can be taken away.
-    writer: ArrowWriter<Vec<u8>>,
+    /// `None` before the first rows. It counts its offsets itself, so that what it has written can be taken away.
+    writer: Option<ArrowWriter<Vec<u8>>>,
+    properties: WriterProperties,
     schema: SchemaRef,
 }
 
 impl ParquetEncoder {
+    /// The `columns` of the first call decide which ones get a dictionary.
+    fn writer(&mut self, columns: &[ArrayRef]) -> Result<&mut ArrowWriter<Vec<u8>>, FileError> {
+        match &mut self.writer {
+            Some(writer) => Ok(writer),
+            missing => {
+                let mut properties = self.properties.clone().into_builder();
+                for (values, field) in columns.iter().zip(self.schema.fields()) {
+                    let path = ColumnPath::new(vec![field.name().clone()]);
+                    if self.properties.dictionary_enabled(&path) && is_nearly_unique(values) {
+                        properties = properties.set_column_dictionary_enabled(path, false);
+                    }
+                }
+                let options = ArrowWriterOptions::new()
+                    .with_properties(properties.build())
+                    .with_skip_arrow_metadata(true);
+                let writer = ArrowWriter::try_new_with_options(Vec::new(), self.schema.clone(), options);
+                Ok(missing.insert(writer.map_err(FileError::encode)?))
+            }
+        }
+    }
+
     fn drain_into(&mut self, out: &mut Vec<u8>) {
-        out.extend(std::mem::take(self.writer.inner_mut()));
+        if let Some(writer) = &mut self.writer {
+            out.extend(std::mem::take(writer.inner_mut()));
+        }
     }
 }
 
@@ -169,23 +196,25 @@ impl BinaryEncoder for ParquetEncoder {
             })
         });
         let rows = RecordBatch::try_new(self.schema.clone(), columns.collect::<Result<_, _>>()?)?;
-        self.writer.write(&rows).map_err(FileError::encode)?;
+        self.writer(rows.columns())?
+            .write(&rows)
+            .map_err(FileError::encode)?;
         self.drain_into(out);
         Ok(())
     }
 
     fn buffered_bytes(&self) -> usize {
-        self.writer.in_progress_size()
+        self.writer.as_ref().map_or(0, ArrowWriter::in_progress_size)
     }
 
     fn flush(&mut self, out: &mut Vec<u8>) -> Result<(), FileError> {
-        self.writer.flush().map_err(FileError::encode)?;
+        self.writer(&[])?.flush().map_err(FileError::encode)?;
         self.drain_into(out);
         Ok(())
     }
 
     fn finish(&mut self, out: &mut Vec<u8>) -> Result<(), FileError> {
-        self.writer.finish().map_err(FileError::encode)?;
+        self.writer(&[])?.finish().map_err(FileError::encode)?;
         self.drain_into(out);
         Ok(())
     }

@@ -3,6 +3,8 @@
 #[cfg(feature = "parquet")]
 mod codec;
 #[cfg(feature = "parquet")]
+mod dictionaries;
+#[cfg(feature = "parquet")]
 mod pages;
 #[cfg(feature = "parquet")]
 mod read;
@@ -10,6 +12,8 @@ mod read;
 mod row_size;
 #[cfg(feature = "parquet")]
 mod spark_calendar;
+#[cfg(feature = "parquet")]
+mod statistics;
 
 use crate::format::{Format, Medium, invalid_table, owned_keys};
 use crate::{BinaryCodec, FileCodec};
@@ -25,7 +29,8 @@ pub(crate) const OPTIONS: OptionTable = option_table! { "parquet":
     Used ["parquet.compression.codec.zstd.level"], "The compression level for `ZSTD`";
     Used ["parquet.block.size"] = "`128 mb`", "The size of a row group";
     Used ["parquet.page.size", "parquet.dictionary.page.size"] = "`1 mb`", "The sizes of a data page and a dictionary page";
-    Used ["parquet.enable.dictionary"] = "`true`", "Whether to use dictionary encoding";
+    Used ["parquet.enable.dictionary"] = "`true`",
+        "Whether to use dictionary encoding. A column whose first values in a file hardly repeat is written without it.";
     Used ["parquet.writer.version"] = "`v1`", "The Parquet writer version";
     Used ["parquet.write.int64.timestamp"] = "`false`",
         "With `true`, timestamps are written in the unit of the next option. With `false`, they are written in the unit of \

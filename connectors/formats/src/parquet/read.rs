@@ -2,12 +2,12 @@
 
 use super::pages::{Interruption, MeteredRowGroups};
 use super::spark_calendar::SparkCalendar;
+use super::statistics::excluded_groups;
 use crate::conform::{find_field, find_name};
 use crate::error::FileError;
 use crate::file::binary::{BATCH_ROWS, OpenedFile, RowChunk, Selection};
 use crate::file::input::{FileRange, InputFile};
 use arrow::datatypes::{DataType, Field, Fields, Schema};
-use arrow::record_batch::RecordBatch;
 use bytes::Bytes;
 use holdfast_common::limits::SOURCE_POLL_BYTES_MAX;
 use holdfast_dataflow::nested::map_types;
@@ -20,6 +20,7 @@ use parquet::errors::ParquetError;
 use parquet::file::metadata::{ParquetMetaData, ParquetMetaDataReader, RowGroupMetaData};
 use parquet::file::reader::{ChunkReader, Length};
 use parquet::schema::types::{SchemaDescriptor, Type, TypePtr};
+use std::collections::BTreeSet;
 use std::ops::Range;
 use std::sync::Arc;
 
@@ -111,24 +112,35 @@ pub(super) fn open(file: InputFile, selection: &Selection<'_>) -> Result<OpenedF
     let row_bytes = selected.iter().map(stored_row_bytes).max().unwrap_or(0);
     let rows_before = rows_in(&all_groups[..groups.start]);
     let calendar = SparkCalendar::of(metadata.file_metadata());
+    let excluded = selection
+        .filter
+        .map(|filter| excluded_groups(metadata.file_metadata(), &projection.fields, selected, filter));
+    let excluded = groups.clone().zip(excluded.unwrap_or_default());
+    let excluded = excluded
+        .filter_map(|(group, is_excluded)| is_excluded.then_some(group))
+        .collect();
     let mut reader = RowReader {
         file,
         metadata: Arc::new(metadata),
         levels: projection.levels,
         groups,
         offset: selection.skip,
+        excluded,
+        skipped: 0,
         batch_rows: rows_per_batch(row_bytes),
         decoder: None,
     };
     // From here on an object's pages are fetched, even if its first row is wanted later.
     reader.start_next_groups()?;
-    let batches = std::iter::from_fn(move || reader.next_batch().transpose());
-    let rebase = move |rows: RecordBatch| match &calendar {
-        Some(calendar) => calendar.rebase(&rows).map_err(undecodable),
-        None => Ok(rows),
+    let chunks = std::iter::from_fn(move || reader.next_chunk().transpose());
+    let rebase = move |chunk: RowChunk| match (chunk, &calendar) {
+        (RowChunk::Rows(rows), Some(calendar)) => {
+            calendar.rebase(&rows).map(RowChunk::Rows).map_err(undecodable)
+        }
+        (chunk, _) => Ok(chunk),
     };
     Ok(OpenedFile {
-        chunks: Box::new(batches.map(move |rows| rows.and_then(&rebase).map(RowChunk::Rows))),
+        chunks: Box::new(chunks.map(move |chunk| chunk.and_then(&rebase))),
         fields: projection.fields,
         rows_before,
     })
@@ -259,6 +271,10 @@ struct RowReader {
     /// The groups that are left, and how many of their rows were read.
     groups: Range<usize>,
     offset: u64,
+    /// The groups in which no row passes the filter.
+    excluded: BTreeSet<usize>,
+    /// The rows of such groups before the decoder's, until they are reported.
+    skipped: u64,
     /// By the footer's sizes. A group with larger rows gets fewer.
     batch_rows: u64,
     decoder: Option<GroupDecoder>,
@@ -273,8 +289,11 @@ struct GroupDecoder {
 }
 
 impl RowReader {
-    fn next_batch(&mut self) -> Result<Option<RecordBatch>, FileError> {
+    fn next_chunk(&mut self) -> Result<Option<RowChunk>, FileError> {
         loop {
+            if self.skipped > 0 {
+                return Ok(Some(RowChunk::Skipped(std::mem::take(&mut self.skipped))));
+            }
             let Some(decoder) = &mut self.decoder else {
                 if !self.start_next_groups()? {
                     return Ok(None);
@@ -288,7 +307,7 @@ impl RowReader {
                     let count = rows.num_rows() as u64;
                     decoder.rows_left = decoder.rows_left.checked_sub(count).ok_or_else(miscounted)?;
                     self.offset += count;
-                    return Ok(Some(rows));
+                    return Ok(Some(RowChunk::Rows(rows)));
                 }
                 None if decoder.rows_left > 0 => return Err(miscounted()),
                 None => self.decoder = None,
@@ -309,13 +328,25 @@ impl RowReader {
         }
     }
 
-    /// Returns whether any rows are left.
+    /// Skips the excluded groups, and decodes those up to the next such one. Returns whether any rows were left.
     fn start_next_groups(&mut self) -> Result<bool, FileError> {
         self.drop_finished_groups();
-        if self.groups.is_empty() {
-            return Ok(false);
+        while !self.groups.is_empty() && self.excluded.contains(&self.groups.start) {
+            let rows = self
+                .metadata
+                .row_group(self.groups.start)
+                .num_rows()
+                .unsigned_abs();
+            self.skipped = self.skipped.saturating_add(rows - self.offset);
+            self.offset = rows;
+            self.drop_finished_groups();
         }
-        self.decoder = Some(self.start(self.groups.clone(), self.batch_rows)?);
+        if self.groups.is_empty() {
+            return Ok(self.skipped > 0);
+        }
+        let next_excluded = self.excluded.range(self.groups.start..).next();
+        let end = next_excluded.copied().unwrap_or(self.groups.end);
+        self.decoder = Some(self.start(self.groups.start..end, self.batch_rows)?);
         Ok(true)
     }
 

@@ -61,11 +61,7 @@ fn setup(table: &TableDefinition) -> Vec<String> {
     if !parameters.is("jdbcCompliantTruncation", &["false"]) {
         settings.push("sql_mode = CONCAT(@@sql_mode, ',STRICT_ALL_TABLES')");
     }
-    if table
-        .columns
-        .iter()
-        .any(|column| matches!(column.kind, DeclaredType::Timestamp { is_instant: true, .. }))
-    {
+    if table.has_instants() {
         settings.push("time_zone = '+00:00'");
     }
     settings.iter().map(|setting| format!("SET {setting}")).collect()

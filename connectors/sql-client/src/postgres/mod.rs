@@ -8,7 +8,7 @@ pub(crate) mod error;
 mod inspect;
 
 use crate::connection::KEEPALIVE;
-use crate::scan::RowStream;
+use crate::scan::{ServerRow, ServerRows};
 use crate::table::Parameter;
 use crate::tls::{Mode, TlsSettings};
 use crate::{DatabaseUrl, DeclaredType, Error};
@@ -227,7 +227,7 @@ impl Postgres {
         Ok(last.and_then(|row| row.try_get(0).ok()??.parse().ok()))
     }
 
-    pub(crate) async fn scan(&self, query: &str, reads_stored_order: bool) -> Result<RowStream<'_>, Error> {
+    pub(crate) async fn scan(&self, query: &str, reads_stored_order: bool) -> Result<ServerRows<'_>, Error> {
         let begin = &self.begin;
         let order = if reads_stored_order { STORED_ORDER } else { "" };
         // Apart from the query: before version 13 a timeout counts from the beginning of a message.
@@ -237,12 +237,11 @@ impl Postgres {
         .await?;
         let sql = format!("{query}; COMMIT");
         let messages = self.client.simple_query_raw(&sql).await?.err_into::<Error>();
-        let rows = messages.try_filter_map(async |message| {
-            let SimpleQueryMessage::Row(row) = message else {
-                return Ok(None);
-            };
-            let values = (0..row.len()).map(|at| Ok(row.try_get(at)?.map(Vec::from)));
-            values.collect::<Result<_, Error>>().map(Some)
+        let rows = messages.try_filter_map(|message| {
+            future::ok(match message {
+                SimpleQueryMessage::Row(row) => Some(ServerRow::Postgres(row)),
+                _ => None,
+            })
         });
         Ok(rows.boxed_local())
     }

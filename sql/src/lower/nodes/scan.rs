@@ -7,6 +7,7 @@ use crate::lower::Lowering;
 use crate::lower::branch::{Branch, Branches, Upstream, column};
 use crate::lower::dag::{DagNode, Exchange};
 use crate::lower::input::concat_fields;
+use crate::lower::pushdown::ScannedSource;
 use crate::lower::reads::unread;
 use crate::lower::retractions::OperatorLineage;
 use crate::lower::rewrite::time_zone;
@@ -45,7 +46,7 @@ impl Lowering<'_> {
             .ok_or_else(|| PlanError::new(pos, format!("{} is not a table", scan.table_name)))?;
         let source = self.connector_of(table)?;
         let mut upstream = Upstream {
-            inputs: vec![self.source(table, source.as_ref())?],
+            inputs: vec![self.source(table, &source)?],
             schema: Arc::clone(&table.schema),
             window: None,
         };
@@ -149,7 +150,7 @@ impl Lowering<'_> {
         WatermarkAlignment::of(&table.spec).map_err(|error| table.invalid_source(error))
     }
 
-    fn source(&mut self, table: &CatalogTable, source: &dyn Source) -> Result<usize> {
+    fn source(&mut self, table: &CatalogTable, source: &Arc<dyn Source>) -> Result<usize> {
         let pos = table.with_pos;
         let columns = time_precision::source_columns(table, pos)?;
         let local = |expr| time_zone::expr(expr, self.zone, pos);
@@ -192,14 +193,15 @@ impl Lowering<'_> {
             exchange: Exchange::Forward,
         };
         let id = self.dag.add_from(node, [table.declared.line].into());
-        if !table.spec.partitioned_by.is_empty() {
-            let physical = (0..table.physical.fields().len()).map(|index| column(&table.physical, index));
-            let columns = match &columns {
+        let physical = (0..table.physical.fields().len()).map(|index| column(&table.physical, index));
+        let scanned = ScannedSource {
+            columns: match &columns {
                 Some(exprs) => exprs.iter().map(local).collect::<Result<_>>()?,
                 None => physical.collect(),
-            };
-            self.partitioned.insert(id, columns);
-        }
+            },
+            connector: Arc::clone(source),
+        };
+        self.sources.insert(id, scanned);
         let key = table.key();
         let changelog = source.properties().changelog;
         self.dag

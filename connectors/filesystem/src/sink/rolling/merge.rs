@@ -197,6 +197,7 @@ impl Inputs<'_> {
                 bytes: 0..file.size().map_err(|e| self.failed(piece, e.into()))?,
                 skip: 0,
                 columns: Some(&output.schema),
+                filter: None,
                 report: Arc::new(|_| {}),
             };
             let opened = output
@@ -208,6 +209,7 @@ impl Inputs<'_> {
             while let Some(chunk) = reader.next(usize::MAX).map_err(|e| self.failed(piece, e))? {
                 let rows = match chunk {
                     RowChunk::Rows(rows) => rows,
+                    RowChunk::Skipped(_) => continue,
                     RowChunk::Unreadable { reason, .. } => {
                         return Err(self.failed(piece, FileError::Corrupt(reason)));
                     }
