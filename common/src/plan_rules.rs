@@ -127,6 +127,8 @@ plan_rules! {
         updating rows in a job with a join";
     AppendOnlySinks, append_only_sinks, "append-only-sinks", since 6:
         "a sink that cannot apply retractions is append-only";
+    BoundedRanks, bounded_ranks, "bounded-ranks", since 6:
+        "a bound on `RANK` or `DENSE_RANK` bounds its state and work";
 }
 
 impl PlanRule {
@@ -301,19 +303,19 @@ mod tests {
         assert_eq!(
             missing(&[("level", "3")]),
             "join-rewrites rounded-keys filtered-versions local-placement collected-lookups bounded-subqueries \
-             view-guards updating-view-guards append-only-sinks"
+             view-guards updating-view-guards append-only-sinks bounded-ranks"
         );
         assert_eq!(
             missing(&[("level", "4")]),
-            "collected-lookups bounded-subqueries view-guards updating-view-guards append-only-sinks"
+            "collected-lookups bounded-subqueries view-guards updating-view-guards append-only-sinks bounded-ranks"
         );
         assert_eq!(
             missing(&[("level", "5")]),
-            "updating-view-guards append-only-sinks"
+            "updating-view-guards append-only-sinks bounded-ranks"
         );
         assert_eq!(
             missing(&[("level", "5"), ("rewrites-joins", "false")]),
-            "join-rewrites collected-lookups bounded-subqueries view-guards updating-view-guards append-only-sinks"
+            "join-rewrites collected-lookups bounded-subqueries view-guards updating-view-guards append-only-sinks bounded-ranks"
         );
         assert_eq!(PlanRules::of_new_job(FEATURE_LEVEL), PlanRules::ALL);
     }

@@ -59,6 +59,9 @@ fn cases() -> Vec<(&'static str, String, &'static [Feed])> {
             "SELECT {shown} FROM (SELECT *, ROW_NUMBER() OVER (PARTITION BY k ORDER BY {order}) AS n FROM {from}) WHERE n <= {last}"
         )
     };
+    let tied = |function: &str, shown: &str, from: &str, order: &str| {
+        top(shown, from, order, 3).replace("ROW_NUMBER", function)
+    };
     let group = |calls: &str| format!("SELECT k, {calls} FROM a GROUP BY k");
     let join = |kind: &str| format!("SELECT a.v, b.v FROM a {kind} JOIN b ON a.k = b.k");
     let exists = |not: &str| format!("SELECT * FROM a WHERE {not} EXISTS (SELECT * FROM b WHERE a.k = b.k)");
@@ -95,6 +98,9 @@ fn cases() -> Vec<(&'static str, String, &'static [Feed])> {
             top("k, v", "inserts", "MOD(v, 1000)", 10_000_000),
             &[Scatter("inserts")],
         ),
+        ("RANK, inserts", tied("RANK", "k, v, n", "inserts", "v DESC"), &[Insert("inserts")]),
+        ("RANK, ties", tied("RANK", "k, v, n", "a", "MOD(v, 2)"), CHANGES),
+        ("DENSE_RANK, ties", tied("DENSE_RANK", "k, v", "a", "MOD(v, 5)"), CHANGES),
         ("top-N, ties", top("k, v", "a", "MOD(v, 2)", 10), CHANGES),
         (
             "top-N, ties, numbered",

@@ -421,6 +421,7 @@ impl<'a> TracedNode<'a> {
                 | Spec::Join(_)
                 | Spec::TemporalJoin(_)
                 | Spec::Rank(_)
+                | Spec::RankWithTies(_)
                 | Spec::OverAggregate(_)
                 | Spec::TemporalSort(_)
                 | Spec::Normalize(_)

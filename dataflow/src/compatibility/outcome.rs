@@ -237,6 +237,7 @@ fn takes_backfill(operator: &OperatorDescription) -> bool {
                 | "normalize"
                 | "recall"
                 | "materialize"
+                | "rank-with-ties"
                 | "updating-over"
                 | "batch-sort"
         ),

@@ -10,6 +10,7 @@ mod lookup_join;
 mod match_recognize;
 mod over;
 mod rank;
+mod rank_with_ties;
 mod semantics;
 mod session_assign;
 mod sink;
@@ -37,6 +38,7 @@ pub use match_recognize::{
 };
 pub use over::{FrameUnit, OverAggregateSpec, OverFrame, OverFunction, OverWindowSpec, UpdatingOverSpec};
 pub use rank::{RankEmit, RankSpec, SortKey};
+pub use rank_with_ties::{RankBound, RankWithTiesSpec, TiedRanking};
 pub use semantics::{ChangelogRole, DependsOn, EventTimeRole, ResultKey, Semantics, StateReuse};
 pub use session_assign::SessionAssignSpec;
 pub use sort::{BatchSortSpec, SortOutput, TemporalSortSpec};
@@ -103,6 +105,8 @@ operator_specs! {
     TemporalJoin(TemporalJoinSpec),
     /// Keeps the first rows of each key in some order.
     Rank(RankSpec),
+    /// Keeps them with all rows that tie with the last one.
+    RankWithTies(RankWithTiesSpec),
     /// Appends the results of functions with `OVER`, in the order of time.
     OverAggregate(OverAggregateSpec),
     /// Appends them in another order, and updates them.

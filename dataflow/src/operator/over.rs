@@ -2,8 +2,8 @@
 
 use super::semantics::{ChangelogRole, DependsOn, EventTimeRole, Semantics, StateReuse};
 use super::{
-    AggregateSpec, ExplainContext, InputShape, OperatorProperties, SortKey, StateShape, StateSignature, all,
-    list, name, names, numbers, ttl, type_of, types, when,
+    AggregateSpec, ExplainContext, InputShape, OperatorProperties, RankBound, SortKey, StateShape,
+    StateSignature, all, list, name, names, numbers, ttl, type_of, types, when,
 };
 use crate::compatibility::lineage::TracedStream;
 use crate::compatibility::values::ValueLineage;
@@ -22,6 +22,8 @@ pub struct OverWindowSpec {
     pub arguments: Vec<usize>,
     /// The calls. Their columns are indexes into `arguments`.
     pub calls: Vec<OverFunction>,
+    /// Lets a batch sort drop rows that are beyond it. A filter after the sort must drop the rest of them.
+    pub bound: Option<RankBound>,
 }
 
 /// A frame, by the distances of its ends from the current row. `PRECEDING` is negative, and `None` is `UNBOUNDED`.
@@ -134,11 +136,13 @@ impl OverFunction {
 impl OverWindowSpec {
     /// The order, the frame and the calls, with `column` for each input column.
     pub(super) fn described(&self, column: impl Fn(usize) -> String) -> String {
+        let bound = self.bound.map(|bound| format!(" {}", bound.text()));
         format!(
-            "order({}) {} select({})",
+            "order({}) {} select({}){}",
             list(&self.order, |key| key.text(&column)),
             self.frame.text(),
-            list(&self.calls, |call| call.call(|at| column(self.arguments[at])))
+            list(&self.calls, |call| call.call(|at| column(self.arguments[at]))),
+            bound.unwrap_or_default()
         )
     }
 

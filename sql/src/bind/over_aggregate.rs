@@ -277,6 +277,7 @@ impl WindowCalls {
             arguments,
             calls: self.calls.iter().map(|(function, _)| function.clone()).collect(),
             user_call: None,
+            bound: None,
             results: results.collect(),
             pos,
         })

@@ -24,6 +24,7 @@ mod sink;
 mod slots;
 mod time_precision;
 mod ttl_warnings;
+pub(crate) mod unbounded_ranks;
 pub(crate) mod unbounded_subqueries;
 
 pub(crate) use rewrite::split_calls;
@@ -152,6 +153,9 @@ pub(crate) fn lower(
         let late_filters =
             late_filters::of(&insert.plan, has_rewritten_join(&plan)).map_err(error::at(insert.pos))?;
         warnings.extend(keyless_joins::warnings(&plan));
+        if rules.bounded_ranks && !is_batch {
+            warnings.extend(unbounded_ranks::warnings(&plan));
+        }
         reads::collect_reads(&mut read, &plan, insert.pos)?;
         plans.push((BoundInsert { plan, ..insert }, late_filters));
     }

@@ -49,6 +49,7 @@ fn growing_state(spec: &OperatorSpec) -> Option<&'static str> {
             | BuiltInAggregation::Frames(_) => None,
         },
         OperatorSpec::Rank(rank) => (rank.ttl_ms.is_some() && rank.retracts).then_some(OF_RANKS),
+        OperatorSpec::RankWithTies(rank) => (rank.ttl_ms.is_some() && rank.retracts).then_some(OF_RANKS),
         OperatorSpec::OverAggregate(over) => of_frames(over),
         OperatorSpec::UpdatingOver(over) => over.ttl_ms.map(|_| OF_UPDATING_OVER),
         _ => None,

@@ -121,6 +121,9 @@ impl BoundJob {
         warnings.extend(sinks.filter_map(|table| PlanWarning::of_delayed_rows(table, registry)));
         // The optimizer may still find a key.
         let may_lack_key = |insert: &BoundInsert| !lower::keyless_joins::warnings(&insert.plan).is_empty();
+        // It may also find the bound of a rank.
+        let may_lack_bound =
+            |insert: &BoundInsert| !lower::unbounded_ranks::warnings(&insert.plan).is_empty();
         // The connectors may still allow an interval join.
         let may_be_unbounded =
             |insert: &BoundInsert| !lower::unbounded_subqueries::warnings(&insert.plan).is_empty();
@@ -133,10 +136,12 @@ impl BoundJob {
         if let Ok(config) = self.settings.over(&Configuration::new())
             && (self.settings.has_emit_strategy()
                 || config.get(&options::STATE_TTL).is_ok_and(|ttl| !ttl.is_zero())
-                || self
-                    .inserts
-                    .iter()
-                    .any(|insert| may_lack_key(insert) || may_be_unbounded(insert) || hints_ttl(insert)))
+                || self.inserts.iter().any(|insert| {
+                    may_lack_key(insert)
+                        || may_lack_bound(insert)
+                        || may_be_unbounded(insert)
+                        || hints_ttl(insert)
+                }))
         {
             let _ = lower::lower(self.inserts, &config, registry, &mut warnings, self.rules);
         }

@@ -167,3 +167,29 @@ fn watermark_alignment_needs_a_group_a_drift_and_a_watermark() {
         );
     }
 }
+
+#[test]
+fn a_rank_without_a_bound_gets_a_warning_in_a_stream() {
+    let ranked = "SELECT k FROM (SELECT k, DENSE_RANK() OVER (ORDER BY k) AS n FROM t)";
+    for (sql, count) in [
+        (format!("{ranked} WHERE n <= 3"), 0),
+        (format!("{ranked} WHERE n IN (2, 4)"), 0),
+        (ranked.to_owned(), 0),
+        (format!("{ranked} WHERE n > 3"), 1),
+        (format!("{ranked} WHERE n <= k"), 1),
+        (format!("{ranked} WHERE n <= 3 OR k = 1"), 1),
+        (
+            format!("SET 'execution.runtime-mode' = 'batch'; {ranked} WHERE n > 3"),
+            0,
+        ),
+        ("SELECT RANK() OVER (ORDER BY ts) FROM t".to_owned(), 0),
+    ] {
+        let found = warnings(&sql);
+        assert_eq!(found.len(), count, "{sql}: {found:?}");
+        assert!(
+            found
+                .iter()
+                .all(|warning| warning.starts_with("DENSE_RANK has no bound"))
+        );
+    }
+}

@@ -23,6 +23,7 @@ mod origins;
 mod over;
 pub(crate) mod processing_time;
 mod rank;
+mod rank_with_ties;
 mod registry;
 mod retraction_guard;
 mod sink;

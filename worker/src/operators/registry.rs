@@ -151,6 +151,7 @@ register_operators! {
     LookupJoin(specs::LookupJoinSpec),
     TemporalJoin(specs::TemporalJoinSpec),
     Rank(specs::RankSpec),
+    RankWithTies(specs::RankWithTiesSpec),
     OverAggregate(specs::OverAggregateSpec),
     UpdatingOver(specs::UpdatingOverSpec),
     TemporalSort(specs::TemporalSortSpec),

@@ -5,6 +5,7 @@ use crate::expression::{Aggregate, Expression, Scope};
 use crate::query::{Composer, Relation, select, sql_list};
 use crate::tables::{Mode, TIME, TYPES};
 use crate::value::{Row, Type, Value};
+use std::ops::RangeInclusive;
 use std::rc::Rc;
 
 /// The result of the row at an index of its sorted partition.
@@ -72,13 +73,33 @@ impl Composer<'_> {
     }
 
     fn over(&self, scope: &Scope<'_>, window: &Window, from: &str, rows: &[Row]) -> Relation {
-        let calls: Vec<_> = (0..=self.random.below(3))
-            .map(|_| self.call(scope, window))
+        let bound = (window.order.ty != Type::Time && self.random.one_in(2)).then(|| {
+            let (sql, rank) = self.rank(window);
+            let first: i64 = self.random.pick(&[1, 1, 1, 2]);
+            (sql, rank, first..=first + self.random.pick(&[0, 1, 2, 5]))
+        });
+        let call = |_| match bound.is_some() && self.random.one_in(2) {
+            true => {
+                let (sql, rank) = self.rank(window);
+                (sql, Type::Int, rank)
+            }
+            false => self.call(scope, window),
+        };
+        let calls: Vec<_> = (0..self.random.below(3) + usize::from(bound.is_none()))
+            .map(call)
             .collect();
         let mut extended = Vec::new();
         for mut partition in batch::groups(rows, &window.keys).into_values() {
             partition.sort_by_key(|row| window.position(row));
             for (index, row) in partition.iter().enumerate() {
+                let is_beyond = |(_, rank, allowed): &(String, OfRow, RangeInclusive<i64>)| {
+                    !rank(&partition, index)
+                        .int()
+                        .is_some_and(|rank| allowed.contains(&rank))
+                };
+                if bound.as_ref().is_some_and(is_beyond) {
+                    continue;
+                }
                 let results: Row = calls
                     .iter()
                     .map(|(.., of_row)| of_row(&partition, index))
@@ -91,26 +112,40 @@ impl Composer<'_> {
             let value = Rc::new(move |row: &[Value]| row[row.len() - from_end].clone());
             shown.push(Expression { sql, ty, value });
         }
-        select(&shown, from, &extended)
+        let qualify = bound.map(|(sql, _, allowed)| {
+            format!(" QUALIFY {sql} BETWEEN {} AND {}", allowed.start(), allowed.end())
+        });
+        select(
+            &shown,
+            &format!("{from}{}", qualify.unwrap_or_default()),
+            &extended,
+        )
+    }
+
+    /// `RANK` or `DENSE_RANK`.
+    fn rank(&self, window: &Window) -> (String, OfRow) {
+        let is_dense = self.random.one_in(2);
+        let own = window.clone();
+        let rank = move |rows: &[Row], index: usize| {
+            let mut before: Vec<i64> = rows.iter().map(|row| own.position(row)).collect();
+            before.retain(|position| *position < own.position(&rows[index]));
+            if is_dense {
+                before.dedup();
+            }
+            Value::Int(before.len() as i64 + 1)
+        };
+        let name = if is_dense { "DENSE_RANK" } else { "RANK" };
+        (format!("{name}(){}", window.sql("")), Rc::new(rank))
     }
 
     /// Only the time is unique, so only its windows have calls that depend on the order of ties.
     fn call(&self, scope: &Scope<'_>, window: &Window) -> (String, Type, OfRow) {
         let is_by_time = window.order.ty == Type::Time;
-        let (over, own) = (window.sql(""), window.clone());
+        let over = window.sql("");
         match self.random.below(if is_by_time { 7 } else { 5 }) {
             0 => {
-                let is_dense = self.random.one_in(2);
-                let rank = move |rows: &[Row], index: usize| {
-                    let mut before: Vec<i64> = rows.iter().map(|row| own.position(row)).collect();
-                    before.retain(|position| *position < own.position(&rows[index]));
-                    if is_dense {
-                        before.dedup();
-                    }
-                    Value::Int(before.len() as i64 + 1)
-                };
-                let name = if is_dense { "DENSE_RANK" } else { "RANK" };
-                (format!("{name}(){over}"), Type::Int, Rc::new(rank))
+                let (sql, rank) = self.rank(window);
+                (sql, Type::Int, rank)
             }
             5 => {
                 let number = |_: &[Row], index: usize| Value::Int(index as i64 + 1);

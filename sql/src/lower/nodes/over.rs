@@ -1,4 +1,5 @@
-//! Functions with `OVER`, and `ROW_NUMBER()` without a rank bound. The order and the runtime mode choose the operator.
+//! Functions with `OVER`, and `ROW_NUMBER()` without a rank bound. The order, the bound and the runtime mode
+//! choose the operator.
 
 use super::Lower;
 use super::sort::sort_keys;
@@ -17,7 +18,7 @@ use datafusion_common::DFSchema;
 use datafusion_expr::{Expr, lit};
 use holdfast_dataflow::operator::{
     BatchSortSpec, BuiltInAggregation, FrameUnit, OperatorSpec, OverAggregateSpec, OverFrame, OverFunction,
-    OverWindowSpec, SortOutput, UpdatingOverSpec,
+    OverWindowSpec, RankBound, RankWithTiesSpec, SortOutput, TiedRanking, UpdatingOverSpec,
 };
 use holdfast_functions::floats;
 use std::sync::Arc;
@@ -25,7 +26,10 @@ use std::sync::Arc;
 impl Lower for LogicalOver {
     fn lower(&self, lowering: &mut Lowering<'_>, _output: &DFSchema, _pos: Pos) -> Result<Branches> {
         lowering.path = SinkPath::ThroughState;
-        let branch = lowering.over(self)?;
+        let branch = match self.bound {
+            Some(bound) if lowering.is_batch => lowering.filtered_over(self, bound)?,
+            _ => lowering.over(self)?,
+        };
         Ok(lowering.with_lines(branch, &self.expressions()))
     }
 }
@@ -53,6 +57,7 @@ impl Lowering<'_> {
             arguments: Vec::new(),
             calls: vec![OverFunction::RowNumber],
             user_call: None,
+            bound: None,
             results: vec![rank.number.clone().unwrap_or_else(unread)],
             pos: rank.pos,
         })?;
@@ -65,13 +70,33 @@ impl Lowering<'_> {
         Ok(branch)
     }
 
+    /// A batch sort spills, whereas a Top-N would keep every partition in the state backend. The sort drops most rows beyond the
+    /// bound as they come, and a filter drops the others.
+    fn filtered_over(&mut self, over: &LogicalOver, bound: RankBound) -> Result<Branch> {
+        let mut ranked = over.clone();
+        let function = bound.ranking.function();
+        let call = over.calls.iter().position(|call| *call == function);
+        if call.is_none() {
+            ranked.calls.push(function);
+            ranked
+                .results
+                .push((None, Arc::new(Field::new("$rank", DataType::Int64, true))));
+        }
+        let mut branch = self.over(&ranked)?;
+        let rank = &branch.columns[over.input.schema().fields().len() + call.unwrap_or(over.calls.len())];
+        let last = lit(i64::try_from(bound.last).unwrap_or(i64::MAX));
+        branch.filters.push(rank.clone().lt_eq(last));
+        branch.columns.truncate(over.width());
+        Ok(branch)
+    }
+
     fn over(&mut self, over: &LogicalOver) -> Result<Branch> {
         let (plan, pos) = (&over.input, over.pos);
         let mut values: Vec<Expr> = over.expressions();
         for value in &mut values[..over.keys.len()] {
             *value = key(value, plan, floats::as_nested_key, self.rules);
         }
-        let input = self.input(plan, plan::columns(plan), &values, pos)?;
+        let mut input = self.input(plan, plan::columns(plan), &values, pos)?;
         let (keys, rest) = input.indexes.split_at(over.keys.len());
         let (sorted, arguments) = rest.split_at(over.order.len());
         let window = OverWindowSpec {
@@ -80,13 +105,17 @@ impl Lowering<'_> {
             frame: over.frame,
             arguments: arguments.to_vec(),
             calls: over.calls.clone(),
+            bound: None,
         };
         let width = input.upstream.schema.fields().len();
         let cause = self.dag.update_cause(&input.upstream.inputs);
         let ttl_ms = self.exec_options.ttl_ms(None);
         let spec = if self.is_batch && !over.by_arrival && over.user_call.is_none() {
             OperatorSpec::BatchSort(BatchSortSpec {
-                output: SortOutput::Over(window),
+                output: SortOutput::Over(OverWindowSpec {
+                    bound: over.bound.filter(|_| cause.is_none()),
+                    ..window
+                }),
                 keys: keys.to_vec(),
                 width,
                 retracts: cause.is_some(),
@@ -106,11 +135,32 @@ impl Lowering<'_> {
                 None => OperatorSpec::OverAggregate(spec),
             }
         } else {
-            OperatorSpec::UpdatingOver(UpdatingOverSpec {
-                window,
-                width,
+            let top = over.bound.map(|bound| RankWithTiesSpec {
+                keys: window.keys.clone(),
+                order: window.order.clone(),
+                bound,
+                numbers: Vec::new(),
+                retracts: cause.is_some(),
                 ttl_ms,
-            })
+            });
+            match (
+                top,
+                over.calls.iter().map(TiedRanking::of).collect::<Option<Vec<_>>>(),
+            ) {
+                (Some(top), Some(numbers)) => OperatorSpec::RankWithTies(RankWithTiesSpec { numbers, ..top }),
+                // The other calls read only the rows within the bound.
+                (top, _) => {
+                    if let Some(top) = top {
+                        self.dag.add_line(pos.line);
+                        input.upstream = self.by_key(OperatorSpec::RankWithTies(top), input.upstream, keys);
+                    }
+                    OperatorSpec::UpdatingOver(UpdatingOverSpec {
+                        window,
+                        width,
+                        ttl_ms,
+                    })
+                }
+            }
         };
         let results = over.results.iter().map(|(_, field)| field);
         let node = DagNode {

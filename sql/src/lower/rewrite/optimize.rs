@@ -6,7 +6,7 @@ use super::simplify::{Simplify, normalize_comparisons};
 use crate::columns::ColumnResolver;
 use crate::error::{self, DataFusionResult, Pos, Result};
 use crate::plan::nodes::group_aggregate::LogicalGroupAggregate;
-use crate::plan::nodes::join;
+use crate::plan::nodes::{join, over};
 use crate::plan::pushdown::{self, FilterPushdown};
 use crate::plan::{self, ExtensionNode};
 use datafusion_common::Column;
@@ -31,6 +31,7 @@ pub(super) fn optimize(plan: LogicalPlan, pos: Pos, rules: PlanRules) -> Result<
         Arc::new(Pass(OptimizeUnions::new())),
         Arc::new(Pass(PushDown {
             rewrites_joins: rules.join_rewrites,
+            bounds_ranks: rules.bounded_ranks,
         })),
         Arc::new(OptimizeProjections::new()),
     ];
@@ -46,6 +47,7 @@ pub(super) fn optimize(plan: LogicalPlan, pos: Pos, rules: PlanRules) -> Result<
 #[derive(Debug)]
 struct PushDown {
     rewrites_joins: bool,
+    bounds_ranks: bool,
 }
 
 impl OptimizerRule for PushDown {
@@ -71,6 +73,10 @@ impl OptimizerRule for PushDown {
                 _ => filters::push_down(plan, config),
             })?
             .transform_data(push_into_extension)?
+            .transform_data(|plan| match self.bounds_ranks {
+                true => over::push_bound(plan),
+                false => Ok(Transformed::no(plan)),
+            })?
             .transform_data(|plan| match self.rewrites_joins {
                 true => join::rewrite(plan),
                 false => Ok(Transformed::no(plan)),

@@ -1,17 +1,24 @@
 //! Functions with `OVER` that share a window. The output is the input, then the result of each call.
+//!
+//! In an order other than time, a condition on `RANK` or `DENSE_RANK` becomes the node's bound.
 
-use super::rank::RankOrder;
+use super::rank::{RankOrder, RankRange};
 use crate::error::{DataFusionResult, Pos};
 use crate::plan::extension::exactly;
+use crate::plan::predicates::conjuncts;
 use crate::plan::pushdown::{self, FilterPushdown};
 use crate::plan::time_attributes::{Preserved, passes_proctime};
 use crate::plan::{
     self, ChangelogMode, ColumnLineage, Decorrelation, ExtensionNode, InputColumn, KeyContext, KeyRule,
     KeyedNode, LogicalNode, QualifiedField, TimeAttributes,
 };
+use datafusion_common::tree_node::Transformed;
 use datafusion_expr::{Expr, LogicalPlan};
-use holdfast_dataflow::operator::{OverFrame, OverFunction, UserAggregateCall};
+use holdfast_dataflow::operator::{OverFrame, OverFunction, RankBound, TiedRanking, UserAggregateCall};
 use std::sync::Arc;
+
+/// From this rank on, a condition allows every row. So does a comparison with a column.
+const UNBOUNDED_RANK: u64 = i32::MAX as u64;
 
 /// Each row with results that are computed from the rows around it.
 #[derive(Debug, Clone, PartialEq)]
@@ -29,6 +36,8 @@ pub(crate) struct LogicalOver {
     pub calls: Vec<OverFunction>,
     /// A user-defined function whose frame only grows, in the place of `calls`. Its columns are indexes into `arguments`.
     pub user_call: Option<UserAggregateCall>,
+    /// Only the rows within it are emitted. No call reads a later row, so the others decide no result.
+    pub bound: Option<RankBound>,
     /// One column for each call.
     pub results: Vec<QualifiedField>,
     pub pos: Pos,
@@ -39,6 +48,52 @@ impl LogicalOver {
     pub(crate) fn is_by_time(&self) -> bool {
         self.by_arrival || matches!(&self.order[..], [only] if only.is_event_time(&self.input))
     }
+
+    /// The bound that conditions give the node, and those of them that the bound does not imply.
+    fn narrowed(&self, mut conditions: Vec<Expr>) -> Option<(RankBound, Vec<Expr>)> {
+        let mut calls = self.calls.iter().zip(&self.results);
+        let (bound, column) = calls.find_map(|(call, (_, result))| {
+            let ranking = TiedRanking::of(call)?;
+            let ranges = conditions
+                .iter()
+                .filter_map(|condition| RankRange::of(condition, result.name()));
+            let last = ranges
+                .map(|range| range.last)
+                .min()
+                .filter(|last| *last < UNBOUNDED_RANK)?;
+            // If no rank is allowed, the condition stays.
+            let last = match self.bound {
+                Some(known) if known.ranking != ranking => return None,
+                Some(known) => last.max(1).min(known.last),
+                None => last.max(1),
+            };
+            Some((RankBound { ranking, last }, result.name()))
+        })?;
+        let is_implied = |range: RankRange| range.is_exact && range.first <= 1 && range.last >= bound.last;
+        conditions.retain(|condition| !RankRange::of(condition, column).is_some_and(is_implied));
+        Some((bound, conditions))
+    }
+}
+
+/// Moves a bound on a rank from the filter at the root of a plan into the [`LogicalOver`] below it.
+pub(crate) fn push_bound(plan: LogicalPlan) -> DataFusionResult<Transformed<LogicalPlan>> {
+    let LogicalPlan::Filter(filter) = &plan else {
+        return Ok(Transformed::no(plan));
+    };
+    // In the order of time, a rank needs no more state than a counter.
+    let takes_bound =
+        |over: &&LogicalOver| !over.is_by_time() && !over.calls.iter().any(OverFunction::looks_ahead);
+    let Some(over) = plan::downcast::<LogicalOver>(&filter.input).filter(takes_bound) else {
+        return Ok(Transformed::no(plan));
+    };
+    let Some((bound, remaining)) = over.narrowed(conjuncts(filter.predicate.clone())) else {
+        return Ok(Transformed::no(plan));
+    };
+    let bounded = LogicalOver {
+        bound: Some(bound),
+        ..over.clone()
+    };
+    pushdown::filter_above(bounded.into_plan()?, remaining).map(Transformed::yes)
 }
 
 impl LogicalNode for LogicalOver {
@@ -149,7 +204,7 @@ impl ExtensionNode for LogicalOver {
         if calls.len() == self.calls.len() {
             return Ok(None);
         }
-        if calls.is_empty() {
+        if calls.is_empty() && self.bound.is_none() {
             return Ok(Some(self.input.clone()));
         }
         let over = Self {

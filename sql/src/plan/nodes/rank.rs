@@ -236,15 +236,15 @@ impl KeyedNode for LogicalRank {
 
 /// The rank numbers outside of which a condition does not hold.
 #[derive(Clone, Copy)]
-struct RankRange {
-    first: u64,
-    last: u64,
+pub(super) struct RankRange {
+    pub first: u64,
+    pub last: u64,
     /// Whether it holds for all between them.
-    is_exact: bool,
+    pub is_exact: bool,
 }
 
 impl RankRange {
-    fn of(condition: &Expr, number_column: &str) -> Option<RankRange> {
+    pub(super) fn of(condition: &Expr, number_column: &str) -> Option<RankRange> {
         let is_rank_number = |expr: &Expr| is_rank_number(expr, number_column);
         let number = |expr: &Expr| match expr {
             Expr::Literal(ScalarValue::Int64(Some(number)), _) => Some(i128::from(*number)),

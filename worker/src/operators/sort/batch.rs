@@ -14,6 +14,7 @@
 //! # Ok::<(), holdfast_worker::testing::HarnessError>(())
 //! ```
 
+use super::cutoffs::RankCutoffs;
 use super::merge::RunMerger;
 use super::runs::SortedRuns;
 use crate::keys::row::RowDecoder;
@@ -50,6 +51,7 @@ pub(super) struct BatchSort {
     /// The row for an input without rows, if there is one.
     row_for_empty_input: Option<RecordBatch>,
     over: Option<SortedOver>,
+    cutoffs: Option<RankCutoffs>,
     decoder: RowDecoder,
     /// Once the input has ended: the lanes that are not finished.
     lanes: Option<Range<u32>>,
@@ -81,6 +83,7 @@ impl BatchSort {
             shown: 0..u64::MAX,
             row_for_empty_input: None,
             over: None,
+            cutoffs: None,
             decoder: RowDecoder::new(context.input(0)?.fields())?,
             lanes: None,
             merge: None,
@@ -102,6 +105,7 @@ impl BatchSort {
             SortOutput::Over(window) => {
                 files.memory_bytes_max = sort.runs.buffer_bytes_max();
                 sort.over = Some(SortedOver::new(window, context, files)?);
+                sort.cutoffs = RankCutoffs::of(window);
             }
         }
         Ok(sort)
@@ -199,6 +203,10 @@ impl Operator for BatchSort {
                 "a batch job got rows after the end of its input; submit it again without its earlier state",
             ));
         }
+        let rows = match &mut self.cutoffs {
+            Some(cutoffs) => cutoffs.candidates(rows)?,
+            None => rows,
+        };
         Ok(self.runs.add(&rows)?)
     }
 

@@ -2,6 +2,7 @@
 //! sort whose `runs` are state.
 
 mod batch;
+mod cutoffs;
 mod factory;
 mod merge;
 mod record;

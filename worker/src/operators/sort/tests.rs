@@ -76,3 +76,43 @@ fn a_stream_is_sorted_across_restores_and_drops_what_would_break_its_order() {
         assert_eq!(job.rows("10 30"), "+I 8, +I 7, +I 9, +I 5");
     }
 }
+
+#[test]
+fn a_sort_does_not_store_the_rows_beyond_a_bound_on_its_rank() {
+    use super::cutoffs::RankCutoffs;
+    use arrow::array::{ArrayRef, AsArray, Int64Array};
+    use arrow::datatypes::Int64Type;
+    use arrow::record_batch::RecordBatch;
+    use holdfast_dataflow::operator::{OverFrame, OverWindowSpec, RankBound, SortKey, TiedRanking};
+    use std::sync::Arc;
+
+    let column = |values: Vec<i64>| Arc::new(Int64Array::from(values)) as ArrayRef;
+    let keys = column(vec![1, 1, 1, 1, 1, 2, 1, 1, 1]);
+    let batch =
+        RecordBatch::try_from_iter([("k", keys), ("v", column(vec![5, 5, 7, 8, 5, 9, 3, 7, 5]))]).unwrap();
+    for (ranking, kept) in [
+        (TiedRanking::Rank, vec![5, 5, 5, 9, 3, 5]),
+        (TiedRanking::DenseRank, vec![5, 5, 7, 5, 9, 3, 5]),
+    ] {
+        let window = OverWindowSpec {
+            keys: vec![0],
+            order: vec![SortKey {
+                column: 1,
+                descending: false,
+                nulls_first: true,
+            }],
+            frame: OverFrame::DEFAULT,
+            arguments: Vec::new(),
+            calls: vec![ranking.function()],
+            bound: Some(RankBound { ranking, last: 2 }),
+        };
+        let rows = RankCutoffs::of(&window)
+            .unwrap()
+            .candidates(batch.clone().into())
+            .unwrap();
+        assert_eq!(
+            rows.batch.column(1).as_primitive::<Int64Type>().values().to_vec(),
+            kept
+        );
+    }
+}
