@@ -42,6 +42,7 @@ mod removal;
 mod replica;
 mod reversion;
 mod setup;
+mod shutdown;
 mod snapshot_file;
 mod snapshots;
 

@@ -26,8 +26,6 @@ const CATCH_UP_DEADLINE: Duration = Duration::from_secs(30);
 const CAUGHT_UP_ENTRIES: u64 = 64;
 /// One entry of a membership change.
 const CHANGE_DEADLINE: Duration = Duration::from_secs(10);
-/// Between two tries to hand leadership over.
-const HAND_OVER_PAUSE: Duration = Duration::from_millis(2);
 /// The interval between checks of replication progress.
 const POLL: Duration = Duration::from_millis(10);
 
@@ -237,21 +235,6 @@ impl RaftCore {
         )))
     }
 
-    /// Transfers leadership before this coordinator stops. During a large write no follower may be caught up, so the transfer
-    /// is retried for the duration of an election.
-    pub(crate) async fn hand_over(&self) -> Result<NodeId, MembershipError> {
-        let until = Instant::now() + self.timing.timeouts().member_timeout();
-        let alone = self.raft_metrics().membership_config.voter_ids().count() <= 1;
-        loop {
-            match self.transfer_leader(None).await {
-                Err(MembershipError::Later(_)) if !alone && Instant::now() < until => {
-                    tokio::time::sleep(HAND_OVER_PAUSE).await;
-                }
-                done => return done,
-            }
-        }
-    }
-
     #[cfg(test)]
     pub(crate) fn no_follower_caught_up(&self) -> bool {
         best_target(self, &self.raft_metrics()).is_none()
@@ -312,7 +295,7 @@ pub(crate) fn leadership_lost(error: MembershipError) -> MembershipError {
     }
 }
 
-fn has_majority(voters: &BTreeSet<u64>, silent: &BTreeSet<u64>) -> bool {
+pub(crate) fn has_majority(voters: &BTreeSet<u64>, silent: &BTreeSet<u64>) -> bool {
     voters.difference(silent).count() > voters.len() / 2
 }
 
