@@ -171,9 +171,7 @@ async fn run_group(
         && cluster.links.is_some()
         && !group.cases.iter().all(|case| cases::needs_relays(*case))
     {
-        cluster.report(
-            "this cluster's connections go through relays, which delays the detection of a dead process",
-        );
+        cluster.report("this cluster's connections go through relays, which add to the measured times");
     }
     let mut supported = Vec::new();
     for case in &group.cases {

@@ -41,8 +41,7 @@ pub struct UpArgs {
     /// Do not restart processes that exit
     #[arg(long)]
     pub no_restart: bool,
-    /// Route connections to coordinators through relays, which `drill partition-leader` and `drill blip` can cut. A dead
-    /// process is then detected later, because its relay still accepts connections
+    /// Route connections to coordinators through relays, which `drill partition-leader` and `drill blip` can cut
     #[arg(long)]
     pub relays: bool,
     /// Use TLS on every port and tokens for REST, from DIR/conf/certificates; later starts stay secure

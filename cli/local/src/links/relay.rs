@@ -1,8 +1,9 @@
 //! A network that can be cut without root. Every process reaches every coordinator through its own loopback relay, which
-//! forwards nothing in a blocked direction. No connection is rejected or reset: both ends see packet loss, and their data arrives
-//! after healing, as with TCP's retransmission. The relays can also delay all data, without limiting how much is on its way.
+//! forwards nothing in a blocked direction. A block refuses and resets no connection: both ends see packet loss, and their data
+//! arrives after healing, as with TCP's retransmission. The relays can also delay all data, however much is on its way.
 //!
-//! A relay refuses connections while its target does, because that is how a cluster tells a dead process from a silent one.
+//! While its link is open, a relay refuses connections as long as its target does. A cluster tells a dead process from a silent
+//! one by that refusal.
 
 use super::{LinkCut, LinkEnd};
 use crate::{IoContext, Result};
