@@ -21,6 +21,7 @@ mod plan_rules;
 mod reference;
 mod released_conditions;
 mod repeated_rows;
+mod scan_filters;
 mod sessions;
 mod slots;
 mod source_order;

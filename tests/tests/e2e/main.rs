@@ -45,6 +45,7 @@ mod jdbc_back_pressure;
 mod jdbc_catalog;
 mod jdbc_connections;
 mod jdbc_failures;
+mod jdbc_filters;
 mod jdbc_held_changes;
 mod jdbc_lookups;
 mod jdbc_outage;

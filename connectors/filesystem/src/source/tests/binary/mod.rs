@@ -4,6 +4,8 @@
 mod avro;
 #[cfg(feature = "parquet")]
 mod parquet;
+#[cfg(feature = "parquet")]
+mod row_groups;
 
 use super::harness::SourceHarness;
 use crate::source::FileSource;
