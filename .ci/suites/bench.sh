@@ -26,9 +26,18 @@ install_peers() {
         install_python "$results/python" pip && PATH="$results/python/bin:$PATH" .ci/flink "$tools/zookeeper"
 }
 
+install_native_peers() {
+    install_python "$tools/duckdb" duckdb &&
+        cargo build --locked --profile dist --manifest-path benches/peers/dbsp/Cargo.toml --target-dir "$tools/dbsp"
+}
+
 slice() {
     mkdir -p "$results/docs/data"
     measure nexmark --baseline "$holdfast" --events 5000 --only q0,q17 && step "bench: report" report
+    measure slices --baseline "$holdfast" --events 2000 --slices 3 --only "$(in_turn q9 q16 join-ttl top-n-retract)" \
+        --backend "$(in_turn hashmap rocksdb hashmap)"
+    measure expressions --baseline "$holdfast" --rows 1000 --only five-json-values,floor-to-hour
+    measure commands
     measure slow-failover --alone --syncs-ms 50 --round-trips-ms --lead-seconds 1
     case $(in_turn kill hot busy) in
     kill) measure recovery-under-load --sizes-mb 3 --rows-per-second 1000 --failures kill --standbys none ;;
@@ -45,6 +54,11 @@ soak() {
     slice
     measure soak
     measure old-tables --only files,restart --files 10000 --partitions 100
+    measure slices --baseline "$holdfast" --events 5000 --slices 3
+    if step "bench: dbsp and DuckDB" install_native_peers; then
+        measure slices --dbsp "$tools/dbsp/dist/nexmark-dbsp" --events 5000 --slices 3
+        measure expressions --duckdb "$tools/duckdb/bin/python" --rows 10000
+    fi
     step "bench: peers" install_peers || return
     measure nexmark --events 5000
     measure nexmark --events 5000 --parallelism 16 --workers 4 --only q3,q5

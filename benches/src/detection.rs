@@ -13,7 +13,7 @@ use std::thread::sleep;
 use std::time::{Duration, Instant};
 
 /// A new cluster has enabled its features and finished its other first tasks after this time.
-const SETTLED: Duration = Duration::from_secs(3);
+pub const SETTLED: Duration = Duration::from_secs(3);
 
 #[derive(clap::Args)]
 pub struct MovesArgs {
@@ -39,7 +39,7 @@ pub struct IdleArgs {
 }
 
 /// Three coordinators and three workers, with default settings.
-fn default_cluster() -> Setup {
+pub fn default_cluster() -> Setup {
     Setup {
         followers: 2,
         workers: 3,

@@ -4,7 +4,9 @@
 mod age;
 mod back_pressure;
 mod cdc;
+mod commands;
 mod detection;
+mod expressions;
 mod failover;
 mod functions;
 mod hogs;
@@ -50,6 +52,10 @@ enum Benchmark {
     Nexmark(nexmark::Args),
     /// CPU time, checkpoint bytes and memory of stateful queries over fixed slices of input, beside another binary or dbsp
     Slices(slices::Args),
+    /// The CPU time of single expressions, beside DuckDB or another binary
+    Expressions(expressions::Args),
+    /// The wall time of `holdfast run` with a tiny job and of `holdfast down`, beside another binary
+    Commands(commands::Args),
     /// Rows per CPU-second of user-defined functions, beside Flink and PyFlink, and the output gap after a killed runner
     Functions(functions::Args),
     /// CPU time and checkpoint bytes for each row of a user-defined aggregate, with a large view beside a small one
@@ -107,6 +113,8 @@ fn main() -> Result<()> {
     match benchmark {
         Benchmark::Nexmark(args) => Bench::measure(common, &args, nexmark::measure),
         Benchmark::Slices(args) => Bench::measure(common, &args, slices::measure),
+        Benchmark::Expressions(args) => Bench::measure(common, &args, expressions::measure),
+        Benchmark::Commands(args) => Bench::measure(common, &args, commands::measure),
         Benchmark::Functions(args) => Bench::measure(common, &args, functions::measure),
         Benchmark::Views(args) => Bench::measure(common, &args, views::measure),
         Benchmark::Kafka(args) => Bench::measure(common, &args, kafka::measure),
