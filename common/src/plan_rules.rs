@@ -129,6 +129,8 @@ plan_rules! {
         "a sink that cannot apply retractions is append-only";
     BoundedRanks, bounded_ranks, "bounded-ranks", since 6:
         "a bound on `RANK` or `DENSE_RANK` bounds its state and work";
+    SharedViews, shared_views, "shared-views", since 6:
+        "queries that read different columns or rows of one view share its operators";
 }
 
 impl PlanRule {
@@ -303,19 +305,20 @@ mod tests {
         assert_eq!(
             missing(&[("level", "3")]),
             "join-rewrites rounded-keys filtered-versions local-placement collected-lookups bounded-subqueries \
-             view-guards updating-view-guards append-only-sinks bounded-ranks"
+             view-guards updating-view-guards append-only-sinks bounded-ranks shared-views"
         );
         assert_eq!(
             missing(&[("level", "4")]),
-            "collected-lookups bounded-subqueries view-guards updating-view-guards append-only-sinks bounded-ranks"
+            "collected-lookups bounded-subqueries view-guards updating-view-guards append-only-sinks bounded-ranks shared-views"
         );
         assert_eq!(
             missing(&[("level", "5")]),
-            "updating-view-guards append-only-sinks bounded-ranks"
+            "updating-view-guards append-only-sinks bounded-ranks shared-views"
         );
         assert_eq!(
             missing(&[("level", "5"), ("rewrites-joins", "false")]),
-            "join-rewrites collected-lookups bounded-subqueries view-guards updating-view-guards append-only-sinks bounded-ranks"
+            "join-rewrites collected-lookups bounded-subqueries view-guards updating-view-guards append-only-sinks \
+             bounded-ranks shared-views"
         );
         assert_eq!(PlanRules::of_new_job(FEATURE_LEVEL), PlanRules::ALL);
     }

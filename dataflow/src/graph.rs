@@ -173,7 +173,8 @@ pub struct TableSpec {
     /// For a sink: the job's `table.local-time-zone`.
     pub zone: crate::zone::Zone,
     /// For a sink: a digest of the filters that its INSERT has after a stateful operator, and that the planner may have pushed
-    /// below it; empty without any. Not part of the fingerprint.
+    /// below it; empty without any. Then the ids of its held filters ([`crate::compatibility::with_held_filters`]). Not part of
+    /// the fingerprint.
     pub late_filters: String,
 }
 

@@ -79,6 +79,10 @@ impl SessionSettings {
                 let text = format!("'{key}' is set by the cluster when a job is submitted: remove this SET");
                 return Err(PlanError::of_kind(PlanErrorKind::Configuration, pos, text));
             }
+            _ if name == options::PLAN_HELD_FILTERS.info.key => {
+                let text = format!("'{key}' is set by an update: remove this SET");
+                return Err(PlanError::of_kind(PlanErrorKind::Configuration, pos, text));
+            }
             _ if name == options::PARALLELISM_OVERRIDE.info.key => {
                 let text = format!("'{key}' is set by a rescale: set 'parallelism.default' instead");
                 return Err(PlanError::of_kind(PlanErrorKind::Configuration, pos, text));

@@ -16,12 +16,13 @@ const IDENTITY: [&OptionInfo; 3] = [
 ];
 
 /// Free text that names no place.
-const PLAIN_TEXT: [&OptionInfo; 8] = [
+const PLAIN_TEXT: [&OptionInfo; 9] = [
     &options::RAFT_LOG_STORE.info,
     &options::JOB_NAME.info,
     &options::SCHEDULER_MODE.info,
     &options::LOCAL_TIME_ZONE.info,
     &options::PLAN_DISABLED_RULES.info,
+    &options::PLAN_HELD_FILTERS.info,
     &options::GLOBAL_JOB_PARAMETERS.info,
     &options::PERSISTENT_CATALOGS.info,
     &options::LOG_LEVEL.info,

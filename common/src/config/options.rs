@@ -175,6 +175,7 @@ options! {
     PLAN_LEVEL: u32 = "pipeline.plan-level", None, Job, "Set by the cluster: its feature level when the job was submitted or last updated. The job goes without the plan rules of later levels, so that its state stays valid.";
     PLAN_REWRITES_JOINS: bool = "pipeline.plan-rewrites-joins", Some("true"), Job, "Set to false by an update or a restore before `holdfast features enable`, if the state does not fit the rewritten joins. Tables are then joined in the order of `FROM`, and conditions stay where they are written.";
     PLAN_DISABLED_RULES: String = "pipeline.plan-disabled-rules", None, Job, "Set by an update or a restore: the plan rules that the job goes without because its state does not fit them, separated by commas.";
+    PLAN_HELD_FILTERS: String = "pipeline.plan-held-filters", None, Job, "Set by an update or a restore: the ids of the filters that stay after a view which is no longer shared, because its state has rows that they drop.";
     STATE_BACKEND: String = "state.backend.type", Some("hashmap"), Job, "The state backend: `hashmap` (memory), or `rocksdb` (a local disk) in a binary that was built with that feature.", Backends;
     RUNTIME_MODE: String = "execution.runtime-mode", Some("STREAMING"), Job, "BATCH requires bounded sources. It emits only final rows, has no late rows, and allows any `ORDER BY` and `OVER`. AUTOMATIC is BATCH if all sources are bounded.", Words(&["STREAMING", "BATCH", "AUTOMATIC"], "");
     CHECKPOINT_INTERVAL: Duration = "execution.checkpointing.interval", Some("1 s"), Job, "Time between the starts of two checkpoints; `0 ms` turns periodic checkpoints off. Flink has no default.";
@@ -200,6 +201,7 @@ options! {
     MINI_BATCH: bool = "table.exec.mini-batch.enabled", Some("false"), Job, "GROUP BY buffers rows, and emits one change for each group of a mini-batch. Requires `allow-latency` and `size`.";
     MINI_BATCH_LATENCY: Duration = "table.exec.mini-batch.allow-latency", Some("0 ms"), Job, "Longest time that a row waits in a mini-batch.";
     MINI_BATCH_SIZE: i64 = "table.exec.mini-batch.size", Some("-1"), Job, "Maximum number of rows in one subtask's mini-batch.";
+    REUSE_SUB_PLANS: bool = "table.optimizer.reuse-sub-plan-enabled", Some("true"), Job, "Whether queries that read different columns or rows of one view share its operators. Queries that read the same ones always do.";
     AGG_PHASE_STRATEGY: String = "table.optimizer.agg-phase-strategy", Some("AUTO"), Job, "Aggregation before the shuffle, for windows, mini-batches and batch mode. AUTO combines rows while that pays, TWO_PHASE wherever it is possible, and ONE_PHASE never. Results and state are the same.", Words(&["AUTO", "ONE_PHASE", "TWO_PHASE"], "");
     EARLY_FIRE: bool = "table.exec.emit.early-fire.enabled", Some("false"), Job, "`GROUP BY TUMBLE` and `GROUP BY HOP` emit and update a window's result before the window ends. Requires `early-fire.delay`.";
     EARLY_FIRE_DELAY: Duration = "table.exec.emit.early-fire.delay", None, Job, "Processing time between two early results of a window; 0 emits one for each row.";
@@ -385,6 +387,7 @@ static COMMA_SEPARATED: [&ConfigOption<String>; 14] = [
     &LOOPBACK_ALLOWED_USERS,
     &PERSISTENT_CATALOGS,
     &PLAN_DISABLED_RULES,
+    &PLAN_HELD_FILTERS,
     &PYTHON_ARCHIVES,
     &PYTHON_FILES,
     &REST_ALLOWED_HOSTS,

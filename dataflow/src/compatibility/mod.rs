@@ -70,7 +70,7 @@ pub use mapping::{
     LaterMapping, OperatorMapping, PartsMapping, Recomputation, ReplacedLocation, StateMapping,
 };
 pub use matching::{Comparison, compare};
-pub use replanning::{RuleSearch, has_other_plan};
+pub use replanning::{RuleSearch, has_other_plan, held_filters, with_held_filters};
 pub use report::{ChangedSetting, StateEntry, StateOutcome, StateReport};
 pub use rewinding::{LaterOutput, keeps_rows, on_fallback, rewind, rewind_again, shared_sinks};
 pub use servers::replaces_server;

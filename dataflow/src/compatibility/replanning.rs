@@ -39,10 +39,12 @@ impl RuleSearch {
         let former = former.shared_with(wanted);
         // An edit can make the planner order the joins differently, and an old checkpoint does not say if they were rewritten.
         let written_joins = former.shared_with(PlanRules::from_stored(Some(FEATURE_LEVEL), false, ""));
+        // A new reader of a shared view may need columns or rows that the view's state lacks.
+        let separate_views = former.with(PlanRule::SharedViews, false);
         let untried = PlanRule::ALL.iter().copied().filter(|rule| wanted.has(*rule));
         Self {
             cluster_level,
-            starts: [wanted, former, written_joins].into(),
+            starts: [wanted, former, separate_views, written_joins].into(),
             untried: untried.collect(),
             is_adding: false,
             tried: BTreeSet::new(),
@@ -85,6 +87,30 @@ impl RuleSearch {
         }
         is_best
     }
+}
+
+/// A sink's [`crate::graph::TableSpec::late_filters`], given the digest of the `written` ones.
+///
+/// A *held* filter stays after a shared view, into which the planner would otherwise push it. The view's state has the rows that
+/// the filter drops. So an update that holds other filters counts as an edit of the late ones.
+#[must_use]
+pub fn with_held_filters(written: String, held: &BTreeSet<String>) -> String {
+    held.iter().fold(written, |text, id| text + " " + id)
+}
+
+/// The ids of a plan's held filters. With them as `pipeline.plan-held-filters`, a script keeps the state of a view that it no
+/// longer shares.
+#[must_use]
+pub fn held_filters(description: &JobDescription) -> BTreeSet<String> {
+    let details = description
+        .operators
+        .iter()
+        .flat_map(|operator| &operator.details);
+    let texts = details.flat_map(|details| &details.late_filters);
+    texts
+        .flat_map(|text| text.split(' ').skip(1))
+        .map(str::to_owned)
+        .collect()
 }
 
 /// Whether a side of a join emits the rows that have no partner.

@@ -66,7 +66,7 @@ impl Rows<'_> {
     }
 }
 
-fn is_stateful(plan: &LogicalPlan) -> bool {
+pub(super) fn is_stateful(plan: &LogicalPlan) -> bool {
     let is_stateless = plan::downcast::<LogicalLookupJoin>(plan).is_some()
         || plan::downcast::<LogicalUnnest>(plan).is_some()
         || plan::downcast::<LogicalFunctionCall>(plan).is_some()

@@ -44,10 +44,12 @@ use holdfast_common::config::{Configuration, options};
 use holdfast_common::keygroup;
 use holdfast_common::limits::NAME_BYTES_MAX;
 use holdfast_common::plan_rules::PlanRules;
+use holdfast_dataflow::compatibility::with_held_filters;
 use holdfast_dataflow::connector::{Changelog, ConnectorRegistry};
 use holdfast_dataflow::graph::JobGraph;
 use holdfast_dataflow::zone::Zone;
 use reads::ReadColumns;
+use rewrite::sharing::{self, OptimizedPlan, SharingOptions};
 use sink::SinkPath;
 use std::collections::BTreeMap;
 
@@ -131,9 +133,8 @@ pub(crate) fn lower(
     let guards_views = |node: &LogicalPlan| {
         rules.view_guards && (guards_updating || !rewrite::subquery_bounds::may_update(node, registry))
     };
-    let mut plans = Vec::new();
-    let mut read = ReadColumns::new();
-    for insert in inserts {
+    let mut queries = Vec::new();
+    for insert in &inserts {
         let bounded = match rules.bounded_subqueries && !is_batch {
             true => rewrite::subquery_bounds::apply(&insert.plan, registry, insert.pos)?,
             false => insert.plan.clone(),
@@ -141,7 +142,7 @@ pub(crate) fn lower(
         if rules.bounded_subqueries && !is_batch && !has_ttl {
             warnings.extend(unbounded_subqueries::warnings(&bounded));
         }
-        let plan = rewrite::rewrite(
+        let plan = rewrite::prepare(
             bounded,
             zone,
             &mut known_calls,
@@ -150,8 +151,15 @@ pub(crate) fn lower(
             insert.pos,
             rules,
         )?;
-        let late_filters =
+        queries.push((plan, insert.pos));
+    }
+    let optimized = sharing::optimize_together(queries, &sharing_options(&inserts, config, rules)?)?;
+    let mut plans = Vec::new();
+    let mut read = ReadColumns::new();
+    for (insert, OptimizedPlan { plan, held_filters }) in inserts.into_iter().zip(optimized) {
+        let written =
             late_filters::of(&insert.plan, has_rewritten_join(&plan)).map_err(error::at(insert.pos))?;
+        let late_filters = with_held_filters(written, &held_filters);
         warnings.extend(keyless_joins::warnings(&plan));
         if rules.bounded_ranks && !is_batch {
             warnings.extend(unbounded_ranks::warnings(&plan));
@@ -219,6 +227,10 @@ pub(crate) fn lower(
         // Earlier releases ignored these keys, and the plans of their jobs must not change.
         graph.settings.retain(|key, _| !options::concerns_user_code(key));
     }
+    if !rules.shared_views {
+        // The previous release ignores the key, and may have to run the job.
+        graph.settings.remove(options::REUSE_SUB_PLANS.info.key);
+    }
     graph.attach_descriptors(registry);
     if rules.local_placement {
         slots::spread_narrow_vertices(&mut graph);
@@ -232,6 +244,31 @@ pub(crate) fn lower(
         PlanError::of_kind(PlanErrorKind::Configuration, Pos::default(), reason.to_string()).caused_by(reason)
     })?;
     Ok(graph)
+}
+
+fn sharing_options(
+    inserts: &[BoundInsert],
+    config: &Configuration,
+    rules: PlanRules,
+) -> Result<SharingOptions> {
+    let held_filters = config
+        .get_optional(&options::PLAN_HELD_FILTERS)
+        .map_err(PlanError::config)?;
+    let has_dead_letters = |insert: &BoundInsert| {
+        let mut sources = sharing::scanned_tables(&insert.plan).into_iter();
+        insert.table.spec.dead_letter.is_some() || sources.any(|table| table.spec.dead_letter.is_some())
+    };
+    Ok(SharingOptions {
+        rules,
+        merges_readers: rules.shared_views
+            && config.get(&options::REUSE_SUB_PLANS).map_err(PlanError::config)?,
+        held_filters: held_filters
+            .iter()
+            .flat_map(|ids| ids.split(','))
+            .map(str::to_owned)
+            .collect(),
+        has_dead_letters: inserts.iter().any(has_dead_letters),
+    })
 }
 
 fn has_join(plan: &LogicalPlan) -> bool {

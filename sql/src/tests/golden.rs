@@ -67,6 +67,11 @@ fn plans() {
 }
 
 #[test]
+fn shared_views() {
+    check(&folder().join("shared_views.txt"), plan_or_error);
+}
+
+#[test]
 fn event_time() {
     check(&folder().join("event_time.txt"), plan_or_error);
 }

@@ -14,6 +14,7 @@ mod recomputed;
 mod resnapshots;
 mod restores;
 mod sequences;
+mod shared_views;
 mod sources;
 mod table;
 mod table_options;

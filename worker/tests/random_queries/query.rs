@@ -115,6 +115,7 @@ impl Composer<'_> {
         } {
             0..12 if self.random.one_in(if self.is_batch { 4 } else { 12 }) => self.over_by_number(&input()),
             12 if self.random.one_in(3) => self.over_by_time(),
+            0..12 if self.random.one_in(8) => self.shared_view(&input()),
             0 => self.filter(&input()),
             1 => self.projection(&input()),
             2..=4 => self.join(&input(), &input()),
@@ -155,6 +156,28 @@ impl Composer<'_> {
         let mut expressions = vec![scope.of(Type::Int)];
         expressions.extend((0..=self.random.below(4)).map(|_| scope.any()));
         select(&expressions, &input.from("t"), &input.rows)
+    }
+
+    /// The union of several readers of one WITH query. Each has its own columns, and some of the same conditions.
+    fn shared_view(&self, input: &Relation) -> Relation {
+        let scope = self.scope("", &input.types, 0);
+        let conditions = [scope.condition(), scope.condition()];
+        let reader = |_| {
+            let mut from = "shared WHERE TRUE".to_owned();
+            let mut rows = input.rows.clone();
+            for condition in conditions.iter().filter(|_| self.random.one_in(3)) {
+                from += &format!(" AND ({})", condition.sql);
+                rows = batch::filter(&rows, condition);
+            }
+            select(&[scope.of(Type::Int), scope.of(Type::Text)], &from, &rows)
+        };
+        let readers: Vec<Relation> = (0..2 + self.random.below(2)).map(reader).collect();
+        let union = Vec::from_iter(readers.iter().map(|reader| reader.sql.as_str())).join(" UNION ALL ");
+        Relation {
+            sql: format!("SELECT * FROM (WITH shared AS ({}) {union}) AS t", input.sql),
+            types: vec![Type::Int, Type::Text],
+            rows: readers.into_iter().flat_map(|reader| reader.rows).collect(),
+        }
     }
 
     /// The columns of `l` and those of `r`.

@@ -15,7 +15,7 @@ use holdfast_common::{CheckpointId, JobId, features};
 use holdfast_coordinator::leader::operations::description_of;
 use holdfast_coordinator::leader::topology::JobTopology;
 use holdfast_dataflow::compatibility::{
-    JobDescription, RuleSearch, StateEntry, StateOutcome, StateReport, compare_with, rewind,
+    JobDescription, RuleSearch, StateEntry, StateOutcome, StateReport, compare_with, held_filters, rewind,
 };
 use holdfast_dataflow::graph::JobGraph;
 use holdfast_machine::ancestry::StateOrigin;
@@ -73,7 +73,15 @@ pub(super) struct StateSuccessor<'a> {
 
 impl StateSuccessor<'_> {
     async fn planned(&self, api: &Api, rules: PlanRules) -> Result<PlannedJob, ApiError> {
-        let settings = &self.request.settings;
+        self.planned_by(api, rules, &self.request.settings).await
+    }
+
+    async fn planned_by(
+        &self,
+        api: &Api,
+        rules: PlanRules,
+        settings: &BTreeMap<String, String>,
+    ) -> Result<PlannedJob, ApiError> {
         let planned = match self.replaced {
             Some(job) => planned_in_place_of(api, job, self.sql, settings, rules).await?,
             None => {
@@ -87,6 +95,43 @@ impl StateSuccessor<'_> {
         };
         require_key_groups(&planned.graph, self.max_parallelism)?;
         Ok(planned)
+    }
+
+    /// `planned`, or the plan with the same rules that also holds the held filters of the `stored` state, if that loses no more.
+    async fn holding_filters(
+        &self,
+        api: &Api,
+        planned: PlannedJob,
+        stored: &JobDescription,
+        is_drained: bool,
+    ) -> Result<PlannedJob, ApiError> {
+        let former = held_filters(stored);
+        if former.is_empty() {
+            return Ok(planned);
+        }
+        let held = held_filters(&JobDescription::of(&planned.graph));
+        if former.is_subset(&held) {
+            return Ok(planned);
+        }
+        let mut settings = self.request.settings.clone();
+        settings.insert(
+            options::PLAN_HELD_FILTERS.info.key.to_owned(),
+            Vec::from_iter(former).join(","),
+        );
+        let rules = PlanRules::of_job(&planned.graph.settings);
+        let holding = self.planned_by(api, rules, &settings).await?;
+        let losses = |graph: &JobGraph| {
+            compare_with(stored, graph, is_drained, &self.request.options)
+                .report
+                .loss_count()
+        };
+        let holds_others = held_filters(&JobDescription::of(&holding.graph)) != held;
+        Ok(
+            match holds_others && losses(&holding.graph) <= losses(&planned.graph) {
+                true => holding,
+                false => planned,
+            },
+        )
     }
 
     /// The plan with every rule that loses none of the `stored` state, which has the `former` rules.
@@ -116,6 +161,7 @@ impl StateSuccessor<'_> {
                 Err(error) if error.status() == StatusCode::BAD_REQUEST => continue,
                 Err(error) => return Err(error),
             };
+            let planned = self.holding_filters(api, planned, stored, is_drained).await?;
             let report = compare_with(stored, &planned.graph, is_drained, options).report;
             if search.record(rules, report.loss_count()) {
                 best = planned;

@@ -60,6 +60,7 @@ impl UpdateDraft {
 fn changed_settings(from: &SettingsMap, to: &SettingsMap) -> Vec<ChangedSetting> {
     let ignored = [
         options::MAX_PARALLELISM.info.key,
+        options::PLAN_HELD_FILTERS.info.key,
         options::RECOVERY_PATH.info.key,
         options::RECOVERY_ALLOWS_LOSS.info.key,
         options::RECOVERY_CLAIM_MODE.info.key,

@@ -6,6 +6,7 @@ mod function_calls;
 mod non_deterministic;
 mod optimize;
 mod pass;
+pub(super) mod sharing;
 mod simplify;
 pub(super) mod subquery_bounds;
 pub(super) mod time_zone;
@@ -19,8 +20,8 @@ use datafusion_expr::{Expr, LogicalPlan};
 use holdfast_common::plan_rules::PlanRules;
 use holdfast_dataflow::zone::Zone;
 
-/// Applies all rewrites. `known_calls` are the non-deterministic calls of the job's earlier INSERTs.
-pub(super) fn rewrite(
+/// Applies the rewrites before the optimizer. `known_calls` are the non-deterministic calls of the job's earlier INSERTs.
+pub(super) fn prepare(
     plan: LogicalPlan,
     zone: Zone,
     known_calls: &mut Vec<Expr>,
@@ -37,7 +38,11 @@ pub(super) fn rewrite(
     };
     let plan = time_zone::plan(plan, zone, pos)?;
     let plan = non_deterministic::separate(plan, known_calls, guards_views, pos, rules)?;
-    let mut plan = function_calls::separate(plan, call_numbers, pos, rules)?;
+    function_calls::separate(plan, call_numbers, pos, rules)
+}
+
+/// Optimizes a plan of [`prepare`] by itself.
+fn optimized(mut plan: LogicalPlan, pos: Pos, rules: PlanRules) -> Result<LogicalPlan> {
     // The optimizer makes few passes. Each call that it drops as unread, and each one that moves, may give it more to do.
     loop {
         let calls = function_calls::count(&plan);

@@ -12,6 +12,7 @@ pub(crate) mod over;
 pub(super) mod projection;
 pub(crate) mod rank;
 mod scan;
+pub(crate) mod shared;
 pub(crate) mod sort;
 pub(crate) mod temporal_join;
 mod union;

@@ -161,7 +161,8 @@ fn rank_with_ties() {
     for table in ["events", "changes"] {
         for (function, shown) in [("RANK", "k, v, s"), ("DENSE_RANK", "k, v, s, n")] {
             let sql = format!(
-                "SELECT {shown} FROM (SELECT *, {function}() OVER (PARTITION BY k ORDER BY v DESC) AS n FROM {table}) WHERE n <= 3"
+                "SELECT {shown} FROM (SELECT *, {function}() OVER (PARTITION BY k ORDER BY v DESC) AS n FROM {table})
+                 WHERE n <= 3"
             );
             check_with_ttl(RecoveryQuery::of(&sql, &[table]));
         }
