@@ -131,6 +131,8 @@ plan_rules! {
         "a bound on `RANK` or `DENSE_RANK` bounds its state and work";
     SharedViews, shared_views, "shared-views", since 6:
         "queries that read different columns or rows of one view share its operators";
+    SharedArguments, shared_arguments, "shared-arguments", since 6:
+        "a large argument of a function, or a large column of a view, is planned once however often it is read";
 }
 
 impl PlanRule {
@@ -305,20 +307,21 @@ mod tests {
         assert_eq!(
             missing(&[("level", "3")]),
             "join-rewrites rounded-keys filtered-versions local-placement collected-lookups bounded-subqueries \
-             view-guards updating-view-guards append-only-sinks bounded-ranks shared-views"
+             view-guards updating-view-guards append-only-sinks bounded-ranks shared-views shared-arguments"
         );
         assert_eq!(
             missing(&[("level", "4")]),
-            "collected-lookups bounded-subqueries view-guards updating-view-guards append-only-sinks bounded-ranks shared-views"
+            "collected-lookups bounded-subqueries view-guards updating-view-guards append-only-sinks bounded-ranks shared-views \
+             shared-arguments"
         );
         assert_eq!(
             missing(&[("level", "5")]),
-            "updating-view-guards append-only-sinks bounded-ranks shared-views"
+            "updating-view-guards append-only-sinks bounded-ranks shared-views shared-arguments"
         );
         assert_eq!(
             missing(&[("level", "5"), ("rewrites-joins", "false")]),
             "join-rewrites collected-lookups bounded-subqueries view-guards updating-view-guards append-only-sinks \
-             bounded-ranks shared-views"
+             bounded-ranks shared-views shared-arguments"
         );
         assert_eq!(PlanRules::of_new_job(FEATURE_LEVEL), PlanRules::ALL);
     }

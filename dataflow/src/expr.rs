@@ -139,6 +139,11 @@ pub enum Term {
     Column(usize),
     /// A function or a constant.
     Call(CallTerm),
+    /// Makes so many values that the steps before have left the arguments of a body, which ends at [`Term::EndBody`].
+    BeginBody(usize),
+    /// The argument with this index of the innermost body.
+    Argument(usize),
+    EndBody,
 }
 
 /// A function of the values that the steps before have left, or a constant. Checkpoints store digests of its texts, so they

@@ -81,7 +81,7 @@ impl RepeatedOutput {
     fn has_same_value(&self, expression: &ExprRef) -> bool {
         let columns = expression.terms().into_iter().filter_map(|term| match term {
             Term::Column(column) => Some(column),
-            Term::Call(_) => None,
+            Term::Call(_) | Term::BeginBody(_) | Term::Argument(_) | Term::EndBody => None,
         });
         is_deterministic(expression) && self.has_same(columns)
     }

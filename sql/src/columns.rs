@@ -1,8 +1,9 @@
 //! Resolves column names in constant time. Arrow's and DataFusion's schemas search linearly, which makes resolving every column
 //! of a wide table quadratic.
 
-use arrow::datatypes::Schema;
-use datafusion_common::{Column, DFSchema};
+use crate::error::DataFusionResult;
+use arrow::datatypes::{FieldRef, Schema};
+use datafusion_common::{Column, DFSchema, ExprSchema};
 use std::collections::{HashMap, HashSet};
 
 #[derive(Debug)]
@@ -37,6 +38,22 @@ impl<'a> ColumnResolver<'a> {
             (None, _) => true,
         };
         self.named(&column.name).iter().find(is_it).copied()
+    }
+
+    /// The index of a column that must exist.
+    pub(crate) fn require(&self, column: &Column) -> DataFusionResult<usize> {
+        self.index_of(column)
+            .map_or_else(|| self.schema.index_of_column(column), Ok)
+    }
+}
+
+impl ExprSchema for ColumnResolver<'_> {
+    fn field_from_column(&self, column: &Column) -> DataFusionResult<&FieldRef> {
+        let may_be_ambiguous = column.relation.is_none() && self.named(&column.name).len() > 1;
+        match self.index_of(column) {
+            Some(index) if !may_be_ambiguous => Ok(self.schema.field(index)),
+            _ => self.schema.field_from_column(column),
+        }
     }
 }
 

@@ -6,7 +6,7 @@
 
 use crate::error::Pos;
 use crate::physical::Compiler;
-use crate::plan::UdfCallSite;
+use crate::plan::{Template, UdfCallSite};
 use arrow::datatypes::{DataType, Field, Schema};
 use datafusion_common::tree_node::{Transformed, TreeNode, TreeNodeRecursion};
 use datafusion_common::{Column, DataFusionError, Result};
@@ -74,6 +74,10 @@ impl<'a> Factoring<'a> {
             || is_costly(expr) && self.repeated.contains(expr) && !self.common.insert(expr)
         {
             return;
+        }
+        if let Some((template, arguments)) = Template::of(expr) {
+            let unguarded = template.unguarded_arguments(arguments.len()).into_iter();
+            return unguarded.for_each(|index| self.add_unconditional(&arguments[index]));
         }
         if let Expr::Case(case) = expr {
             let first = case
@@ -158,6 +162,6 @@ impl<'a> Factoring<'a> {
 }
 
 /// Comparisons and the arithmetic of integers cost less than keeping their values.
-fn is_costly(expr: &Expr) -> bool {
+pub(crate) fn is_costly(expr: &Expr) -> bool {
     matches!(expr, Expr::ScalarFunction(_) | Expr::Case(_))
 }

@@ -20,6 +20,7 @@ mod columns;
 mod common_subexpressions;
 mod completion;
 mod explain;
+mod lazy_calls;
 mod lower;
 mod parse;
 mod physical;

@@ -3,7 +3,7 @@
 use crate::columns;
 use crate::common_subexpressions::{Factoring, shareable};
 use crate::error::{self, DataFusionResult, PlanError, Pos, Result};
-use crate::{lower, plan, sqltext, terms};
+use crate::{lazy_calls, lower, plan, sqltext, terms};
 use arrow::datatypes::{DataType, Schema};
 use datafusion_common::tree_node::{Transformed, TreeNode};
 use datafusion_common::{Column, DFSchema, DataFusionError};
@@ -148,6 +148,7 @@ impl<'a> Compiler<'a> {
             .project(&read)
             .map_err(|e| PlanError::new(pos, e.to_string()))?;
         let columns = DFSchema::try_from(narrow).map_err(error::at(pos))?;
+        let expr = lazy_calls::replace(expr, self, pos).map_err(error::at(pos))?;
         let mut flat = merge_cases(expr).map_err(error::at(pos))?;
         for kernel in [
             choice::replacement,

@@ -3,9 +3,10 @@
 
 use crate::error::DataFusionResult;
 use crate::physical::Compiler;
+use crate::plan::Template;
 use crate::sqltext;
 use crate::types::{self, Length, SqlType};
-use arrow::datatypes::{DataType, TimeUnit};
+use arrow::datatypes::{DataType, Field, Schema, TimeUnit};
 use datafusion_common::tree_node::{Transformed, TreeNode, TreeNodeRecursion};
 use datafusion_common::{Column, ScalarValue};
 use datafusion_expr::{Expr, Operator};
@@ -30,6 +31,7 @@ pub(crate) fn of(expr: &Expr, columns: &Compiler<'_>) -> DataFusionResult<Vec<Te
         let result = result_type(&node, &arguments, columns);
         terms.extend(match &node {
             Expr::Alias(_) => None,
+            _ if Template::of(&node).is_some() => Some(Term::BeginBody(count)),
             // The check changes no value, and its text has the name of a sink.
             _ if is_call_of(&node, "NOT_NULL") => None,
             Expr::Column(column) if let Some((index, _)) = columns.column(&column.name) => {
@@ -38,6 +40,9 @@ pub(crate) fn of(expr: &Expr, columns: &Compiler<'_>) -> DataFusionResult<Vec<Te
             Expr::Literal(value, _) => Some(Term::Call(constant(&node, value))),
             _ => Some(Term::Call(call(&node, &arguments, &result))),
         });
+        if let Some((template, _)) = Template::of(&node) {
+            terms.extend(of_body(template, arguments)?);
+        }
         unread.push(result);
         Ok(Transformed::yes(Expr::Column(Column::new_unqualified("$"))))
     })?;
@@ -49,6 +54,19 @@ pub(crate) fn of(expr: &Expr, columns: &Compiler<'_>) -> DataFusionResult<Vec<Te
         last.meaning = CallMeaning::Copy;
     }
     Ok(terms)
+}
+
+/// The terms of a template's body over arguments of these types, up to its end.
+fn of_body(template: &Template, arguments: Vec<DataType>) -> DataFusionResult<Vec<Term>> {
+    let field = |(index, ty): (usize, DataType)| Field::new(Template::parameter(index).name, ty, true);
+    let parameters = Schema::new(Vec::from_iter(arguments.into_iter().enumerate().map(field)));
+    let terms = of(&template.body, &Compiler::new(&parameters))?
+        .into_iter()
+        .map(|term| match term {
+            Term::Column(index) => Term::Argument(index),
+            other => other,
+        });
+    Ok(terms.chain([Term::EndBody]).collect())
 }
 
 fn is_call_of(node: &Expr, name: &str) -> bool {

@@ -288,12 +288,26 @@ pub(super) fn reads_zone(expr: &ExprRef) -> bool {
 
 pub(crate) fn evaluate(expr: &ExprRef, columns: &[ValueLineage], rules: LineageRules) -> ValueLineage {
     let mut stack: Vec<ValueLineage> = Vec::new();
+    // The arguments of each open body. A body has the lineage that it would have with copies of them.
+    let mut bodies: Vec<Vec<ValueLineage>> = Vec::new();
     for term in expr.terms() {
         let value = match term {
             Term::Column(index) => columns.get(index).cloned().unwrap_or_default(),
             Term::Call(term) => {
                 let arguments = stack.split_off(stack.len().saturating_sub(term.argument_count));
                 call(&term, arguments, rules)
+            }
+            Term::BeginBody(count) => {
+                bodies.push(stack.split_off(stack.len().saturating_sub(count)));
+                continue;
+            }
+            Term::Argument(index) => {
+                let argument = bodies.last().and_then(|arguments| arguments.get(index));
+                argument.cloned().unwrap_or_default()
+            }
+            Term::EndBody => {
+                bodies.pop();
+                continue;
             }
         };
         stack.push(value);

@@ -164,7 +164,7 @@ pub fn with_call_columns(calls: &[NonDeterministic], schema: &Schema) -> Schema 
 }
 
 /// The cause, in words that do not name libraries.
-fn reason(error: &DataFusionError) -> String {
+pub(crate) fn reason(error: &DataFusionError) -> String {
     match error.find_root() {
         DataFusionError::Execution(text) => text.clone(),
         DataFusionError::ArrowError(error, _) => error.to_string(),

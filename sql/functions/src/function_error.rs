@@ -56,6 +56,9 @@ pub enum FunctionError {
     /// The binder has given a kernel a type or a number of arguments that it cannot handle.
     #[error("{0}")]
     Internal(String),
+    /// An expression that the function evaluates itself has failed.
+    #[error("{}", crate::evaluate::reason(.0))]
+    Operand(Box<DataFusionError>),
     /// One of Arrow's kernels failed.
     #[error(transparent)]
     Arrow(#[from] ArrowError),

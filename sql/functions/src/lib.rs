@@ -23,6 +23,7 @@ pub mod invisible;
 mod java_parse;
 pub(crate) mod java_time;
 mod kernel;
+pub mod lazy_arguments;
 pub mod length;
 pub mod members;
 mod needle;

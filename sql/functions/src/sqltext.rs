@@ -10,6 +10,9 @@ use datafusion_expr::{Expr, Operator};
 use holdfast_dataflow::variant::is_variant;
 use std::fmt::Write;
 
+/// The name of the function that evaluates a body over its arguments. The text of its parameters is that of the body.
+pub const LET: &str = "LET";
+
 pub fn text(expr: &Expr) -> String {
     match expr {
         Expr::Alias(alias) => text(&alias.expr),
@@ -163,6 +166,12 @@ pub(crate) fn native(function: &BoundFunction, args: &[Expr]) -> String {
         }
         ("-", [value]) => format!("(- {})", text(value)),
         ("IN", [value, items @ ..]) => format!("{} IN ({})", text(value), list(items)),
+        (LET, _) => {
+            let bound = (1..)
+                .zip(args)
+                .map(|(number, arg): (usize, _)| format!("${number} = {}", text(arg)));
+            format!("LET({} IN {fixed})", Vec::from_iter(bound).join(", "))
+        }
         (_, []) => format!("{}({fixed})", function.name),
         _ if fixed.is_empty() => format!("{}({})", function.name, list(args)),
         _ => format!("{}({}, '{fixed}')", function.name, list(args)),

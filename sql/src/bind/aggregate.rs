@@ -1,19 +1,20 @@
 //! GROUP BY: puts an aggregation into the plan, and rewrites the expressions above it to read its columns.
 
 use super::{Typed, query, udf_aggregate};
+use crate::columns::{self, ColumnResolver};
 use crate::error::{self, DataFusionResult, PlanError, Pos, Result};
 use crate::plan::nodes::group_aggregate::LogicalGroupAggregate;
-use crate::plan::{self, ExtensionNode, WindowBound};
-use crate::{columns, sqltext};
+use crate::plan::{self, ExprNumbers, ExtensionNode, WindowBound, schemas};
+use crate::sqltext;
 use arrow::datatypes::Field;
 use datafusion_common::Column;
 use datafusion_common::tree_node::{Transformed, TreeNode, TreeNodeRecursion};
-use datafusion_expr::logical_plan::{Aggregate, Projection};
 use datafusion_expr::{Expr, ExprSchemable, LogicalPlan};
 use holdfast_common::plan_rules::PlanRules;
 use holdfast_dataflow::operator::AggregateFunction;
 use holdfast_functions::aggregate::AggregateInput;
 use sqlparser::ast;
+use std::collections::HashSet;
 use std::sync::Arc;
 
 /// `GROUP BY (a, b), c` is `GROUP BY a, b, c`.
@@ -48,8 +49,10 @@ pub(super) fn aggregate(
 ) -> Result<LogicalPlan> {
     // Generated SQL may name a key twice. The aggregation has it once, and what follows goes by position.
     let mut keys: Vec<Typed> = Vec::with_capacity(named.len());
+    // The index in the aggregation's output of each key and call.
+    let mut produced = ExprNumbers::default();
     for key in named {
-        if !keys.iter().any(|known| known.expr == key.expr) {
+        if produced.add(&key.expr) == keys.len() {
             keys.push(key);
         }
     }
@@ -69,7 +72,7 @@ pub(super) fn aggregate(
         output
             .expr
             .apply(|e| {
-                if matches!(e, Expr::AggregateFunction(_)) && !calls.contains(e) {
+                if matches!(e, Expr::AggregateFunction(_)) && produced.add(e) == keys.len() + calls.len() {
                     calls.push(e.clone());
                 }
                 Ok(TreeNodeRecursion::Continue)
@@ -89,7 +92,7 @@ pub(super) fn aggregate(
     let aggregates: Vec<Expr> = calls.iter().map(|c| projection.aggregate(c)).collect();
     let input = projection.plan(input).map_err(error::at(pos))?;
     let plan = match is_windowed {
-        true => Aggregate::try_new(Arc::new(input), groups, aggregates).map(LogicalPlan::Aggregate),
+        true => schemas::aggregate(Arc::new(input), groups, aggregates),
         false => {
             let first_expr = keys
                 .first()
@@ -105,19 +108,10 @@ pub(super) fn aggregate(
         }
     };
     let plan = plan.map_err(error::at(pos))?;
-    let produced: Vec<Expr> = plan
-        .schema()
-        .iter()
-        .map(|(relation, field)| Expr::Column(Column::new(relation.cloned(), field.name())))
-        .collect();
-    let known: Vec<(&Expr, &Expr)> = keys
-        .iter()
-        .map(|k| &k.expr)
-        .chain(&calls)
-        .zip(&produced)
-        .collect();
+    let columns = plan::columns(&plan);
+    let column_of = |expr: &Expr| columns.get(produced.get(expr)?).cloned();
     for output in outputs {
-        output.expr = rebase(output.expr.clone(), &known, output.pos)?;
+        output.expr = rebase(output.expr.clone(), &column_of, output.pos)?;
     }
     Ok(plan)
 }
@@ -135,13 +129,14 @@ fn group_aggregate(
     let names = columns::distinct(taken.chain(calls.iter().map(sqltext::text)), 1, |name, n| {
         format!("{name}_{n}")
     });
+    let input_columns = ColumnResolver::new(input.schema());
     let results = calls
         .iter()
         .zip(&names[input.schema().fields().len()..])
         .map(|(call, name)| {
             Ok((
                 None,
-                Arc::new(Field::new(name, call.get_type(input.schema())?, true)),
+                Arc::new(Field::new(name, call.get_type(&input_columns)?, true)),
             ))
         });
     let results = results.collect::<DataFusionResult<_>>()?;
@@ -158,12 +153,12 @@ fn group_aggregate(
 }
 
 /// Replaces keys and aggregates by the aggregation's columns; any other column is an error.
-fn rebase(expr: Expr, known: &[(&Expr, &Expr)], pos: Pos) -> Result<Expr> {
+fn rebase(expr: Expr, column_of: &dyn Fn(&Expr) -> Option<Expr>, pos: Pos) -> Result<Expr> {
     let mut ungrouped = None;
     let rebased = expr
         .transform_down(|e| {
-            if let Some((_, column)) = known.iter().find(|(from, _)| **from == e) {
-                return Ok(Transformed::new((*column).clone(), true, TreeNodeRecursion::Jump));
+            if let Some(column) = column_of(&e) {
+                return Ok(Transformed::new(column, true, TreeNodeRecursion::Jump));
             }
             // The columns of subqueries and ROW_NUMBER are added after the aggregation.
             if let Expr::Column(column) = &e
@@ -197,13 +192,8 @@ fn column_pos(column: &Column, fallback: Pos) -> Pos {
 /// Whether the start and the end of a window are among some keys.
 fn is_windowed(input: &LogicalPlan, keys: &[Typed]) -> bool {
     let props = plan::time_attributes(input);
-    let bound = |key: &Typed| match &key.expr {
-        Expr::Column(column) => input
-            .schema()
-            .maybe_index_of_column(column)
-            .and_then(|i| props.bound(i)),
-        _ => None,
-    };
+    let columns = ColumnResolver::new(input.schema());
+    let bound = |key: &Typed| props.bound(columns.index_of(key.expr.try_as_col()?)?);
     let has = |wanted: WindowBound| keys.iter().any(|key| bound(key) == Some(wanted));
     has(WindowBound::Start) && has(WindowBound::End)
 }
@@ -211,34 +201,25 @@ fn is_windowed(input: &LogicalPlan, keys: &[Typed]) -> bool {
 /// Computes keys and arguments that are not plain columns before the aggregation.
 pub(super) struct InputProjection {
     columns: Vec<Expr>,
-    added: Vec<Expr>,
+    added: ExprNumbers,
+    /// The name of each added column.
+    names: Vec<String>,
+    /// The names of the input's columns. An aggregation below may have left some that it has added.
+    taken: HashSet<String>,
+    /// The number in the next name to try.
+    next_name: usize,
 }
 
 impl InputProjection {
     pub(super) fn new(input: &LogicalPlan) -> Self {
-        let columns = input
-            .schema()
-            .iter()
-            .map(|(relation, field)| Expr::Column(Column::new(relation.cloned(), field.name())))
-            .collect();
+        let fields = input.schema().fields().iter();
         InputProjection {
-            columns,
-            added: Vec::new(),
+            columns: plan::columns(input),
+            added: ExprNumbers::default(),
+            names: Vec::new(),
+            taken: fields.map(|field| field.name().clone()).collect(),
+            next_name: 0,
         }
-    }
-
-    /// The name of an added column. An aggregation below may have left some of its own.
-    fn name(&self, index: usize) -> String {
-        let is_free = |name: &String| {
-            self.columns
-                .iter()
-                .all(|c| c.try_as_col().is_none_or(|c| c.name != *name))
-        };
-        (0..)
-            .map(|n| format!("$expr{n}"))
-            .filter(is_free)
-            .nth(index)
-            .unwrap_or_default()
     }
 
     /// The column that holds an expression's value.
@@ -246,11 +227,15 @@ impl InputProjection {
         if matches!(expr, Expr::Column(_)) {
             return expr.clone();
         }
-        let index = self.added.iter().position(|e| e == expr).unwrap_or_else(|| {
-            self.added.push(expr.clone());
-            self.added.len() - 1
-        });
-        Expr::Column(Column::new_unqualified(self.name(index)))
+        let index = self.added.add(expr);
+        while self.names.len() <= index {
+            let name = format!("$expr{}", self.next_name);
+            self.next_name += 1;
+            if !self.taken.contains(&name) {
+                self.names.push(name);
+            }
+        }
+        Expr::Column(Column::new_unqualified(&self.names[index]))
     }
 
     fn aggregate(&mut self, expr: &Expr) -> Expr {
@@ -264,13 +249,12 @@ impl InputProjection {
     }
 
     pub(super) fn plan(self, input: LogicalPlan) -> datafusion_common::Result<LogicalPlan> {
-        if self.added.is_empty() {
+        if self.names.is_empty() {
             return Ok(input);
         }
-        let mut exprs = self.columns.clone();
-        for (index, expr) in self.added.iter().enumerate() {
-            exprs.push(expr.clone().alias(self.name(index)));
-        }
-        Projection::try_new(exprs, Arc::new(input)).map(LogicalPlan::Projection)
+        let added = self.added.into_exprs().into_iter().zip(self.names);
+        let mut exprs = self.columns;
+        exprs.extend(added.map(|(expr, name)| expr.alias(name)));
+        schemas::projection(exprs, Arc::new(input)).map(LogicalPlan::Projection)
     }
 }

@@ -1,5 +1,6 @@
 //! Binds function calls: looks the name up in the registry, and passes the call to the declaration's body.
 
+use super::arguments::once;
 use super::expr::ExprScope;
 use super::{
     Typed, aggregate_call, current_watermark, group_window, introspection, match_recognize, over, raw, udf,
@@ -36,7 +37,10 @@ pub(crate) fn function(scope: &ExprScope<'_>, syntax: &ast::Function) -> Result<
             let text = format!("{written} is a scalar function, which takes no OVER, FILTER or WITHIN GROUP");
             return Err(PlanError::new(pos, text));
         }
-        return user_function::call(&function, arguments(scope, &name, &syntax.args)?, pos);
+        let args = arguments(scope, &name, &syntax.args)?;
+        return once(args, pos, scope.rules(), |args| {
+            user_function::call(&function, args, pos)
+        });
     }
     if let Some(over) = &syntax.over {
         return over::call(scope, &name, syntax, over);
@@ -100,10 +104,11 @@ fn yields_to_built_in(function: &ClassFunction, name: &str, scope: &ExprScope<'_
 pub(crate) fn by_name(scope: &ExprScope<'_>, name: &str, args: Vec<Typed>) -> Result<Typed> {
     let call = lookup(name, scope).ok_or_else(|| registry::unknown(name, scope.pos))?;
     let args = args.into_iter().map(interval::valued).collect();
-    let call = FunctionCall { args, ..call };
     let value = match call.definition.body {
-        FunctionBody::Kernel(function) => function.bind(&call),
-        FunctionBody::Generic(bind) => bind(&call),
+        FunctionBody::Kernel(function) => function.bind(&FunctionCall { args, ..call }),
+        FunctionBody::Generic(bind) => once(args, call.pos, call.rules, |args| {
+            bind(&FunctionCall { args, ..call })
+        }),
         FunctionBody::Syntax(_) => Err(call.wrong_count()),
         FunctionBody::Unsupported | FunctionBody::Aggregate(_) | FunctionBody::Ranking => Err(
             PlanError::unsupported(call.pos, &format!("the function {name}"), ""),

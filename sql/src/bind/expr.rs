@@ -1,11 +1,12 @@
 //! Binds expressions: dispatches names, operators, literals and calls to their files.
 
 use super::subquery::{self, SelectContext};
-use super::{Typed, call, column, literal, operator, raw, size};
+use super::{Typed, arguments, call, column, literal, operator, raw, size};
 use crate::catalog::Catalog;
 use crate::columns::ColumnResolver;
 use crate::error::{PlanError, Pos, Result};
 use crate::members;
+use crate::parse::dialect::{BETWEEN_SYMMETRIC, NOT_BETWEEN_SYMMETRIC};
 use crate::parse::position::Locate;
 use crate::parse::sql_type;
 use crate::plan::precision;
@@ -140,7 +141,7 @@ impl<'a> ExprScope<'a> {
             ..*self
         };
         let bound = operands.dispatch(expr)?;
-        size::check(&bound, 1)?;
+        size::check(&bound)?;
         if !self.takes_raw {
             raw::refuse(&bound.ty, "in a cast, an operator or a function in SQL", pos)?;
         }
@@ -182,6 +183,19 @@ impl<'a> ExprScope<'a> {
                 op: BinaryOperator::Overlaps,
                 right,
             } => operator::overlaps(scope, left, right),
+            ast::Expr::BinaryOp {
+                left,
+                op: BinaryOperator::Custom(name),
+                right,
+            } if [BETWEEN_SYMMETRIC, NOT_BETWEEN_SYMMETRIC].contains(&name.as_str())
+                && let ast::Expr::BinaryOp {
+                    left: low,
+                    right: high,
+                    ..
+                } = &**right =>
+            {
+                operator::between_symmetric(scope, left, name == NOT_BETWEEN_SYMMETRIC, low, high)
+            }
             ast::Expr::BinaryOp { left, op, right } => scope.binary(left, op, right),
             ast::Expr::IsDistinctFrom(a, b) => typing::compare(
                 scope.bind(a)?,
@@ -408,32 +422,43 @@ impl<'a> ExprScope<'a> {
         conditions: &[CaseWhen],
         otherwise: Option<&ast::Expr>,
     ) -> Result<Typed> {
-        let operand = operand.map(|e| self.bind(e)).transpose()?;
-        if let Some(operand) = &operand {
-            size::check(operand, conditions.len())?;
-        }
-        let mut whens = Vec::with_capacity(conditions.len());
-        let mut results = Vec::with_capacity(conditions.len());
-        for branch in conditions {
-            let equal = |operand: &Typed, value| {
-                let value = self.bind(value)?;
-                let pos = value.pos;
-                typing::compare(operand.clone(), Operator::Eq, value, pos, self.rules())
-            };
-            whens.push(match (&operand, &branch.condition) {
-                // `WHEN 1, 2`; see `parse::short_forms`.
-                (Some(operand), ast::Expr::Array(values)) => {
-                    size::check(operand, values.elem.len())?;
-                    let any = values.elem.iter().map(|value| equal(operand, value));
-                    operator::logic(any.collect::<Result<_>>()?, false, self.pos)?
-                }
-                (Some(operand), value) => equal(operand, value)?,
-                (None, condition) => self.bind(condition)?,
+        // The values of each WHEN. For `WHEN 1, 2`, see `parse::short_forms`.
+        let tested = conditions
+            .iter()
+            .map(|branch| match (operand, &branch.condition) {
+                (Some(_), ast::Expr::Array(values)) => values.elem.as_slice(),
+                (_, value) => std::slice::from_ref(value),
             });
-            results.push(self.bind(&branch.result)?);
-        }
-        let otherwise = otherwise.map(|e| self.bind(e)).transpose()?;
-        typing::case(whens, results, otherwise, self.pos, self.rules())
+        let tested: Vec<&[ast::Expr]> = tested.collect();
+        let branches = tested.iter().zip(conditions);
+        let branches = branches.flat_map(|(values, branch)| values.iter().chain([&branch.result]));
+        let args = operand.into_iter().chain(branches).chain(otherwise);
+        let args = args.map(|e| self.bind(e)).collect::<Result<Vec<Typed>>>()?;
+        let (pos, rules) = (self.pos, self.rules());
+        arguments::once(args, pos, rules, |args| {
+            let mut args = args.into_iter();
+            let operand = operand.and_then(|_| args.next());
+            let mut whens = Vec::with_capacity(tested.len());
+            let mut results = Vec::with_capacity(tested.len());
+            for values in &tested {
+                let values = args.by_ref().take(values.len());
+                if let Some(operand) = &operand {
+                    let equal = |value: Typed| {
+                        let pos = value.pos;
+                        typing::compare(operand.clone(), Operator::Eq, value, pos, rules)
+                    };
+                    whens.push(operator::logic(
+                        values.map(equal).collect::<Result<_>>()?,
+                        false,
+                        pos,
+                    )?);
+                } else {
+                    whens.extend(values);
+                }
+                results.extend(args.next());
+            }
+            typing::case(whens, results, args.next(), pos, rules)
+        })
     }
 
     /// The character of an ESCAPE clause.

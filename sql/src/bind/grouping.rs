@@ -5,8 +5,8 @@ use super::expr::{Clause, ExprScope};
 use super::{Typed, aggregate, correlation, group_window};
 use crate::error::{self, PlanError, Pos, Result};
 use crate::parse::position::Locate;
-use crate::plan::ExtensionNode;
 use crate::plan::nodes::unnest::LogicalUnnest;
+use crate::plan::{ExprNumbers, ExtensionNode};
 use arrow::datatypes::{DataType, Field};
 use datafusion_common::tree_node::{Transformed, TreeNode, TreeNodeRecursion};
 use datafusion_common::{Column, ScalarValue};
@@ -31,6 +31,8 @@ const KEY: &str = "$key";
 /// What a query groups by.
 pub(super) struct Grouping {
     keys: Vec<Typed>,
+    /// The index of each key.
+    indexes: ExprNumbers,
     /// Each by the indexes of its keys.
     sets: Vec<BTreeSet<usize>>,
     /// Whether there is a GROUP BY, be it `()`.
@@ -48,6 +50,7 @@ impl Grouping {
         };
         let mut grouping = Grouping {
             keys: Vec::new(),
+            indexes: ExprNumbers::default(),
             sets: vec![BTreeSet::new()],
             is_written: !exprs.is_empty(),
         };
@@ -85,7 +88,10 @@ impl Grouping {
             if grouping.sets.len() * sets.len() > SETS_MAX {
                 return Err(too_many());
             }
-            grouping.sets = product(&grouping.sets, &sets);
+            match sets.as_slice() {
+                [keys] => grouping.sets.iter_mut().for_each(|set| set.extend(keys)),
+                _ => grouping.sets = product(&grouping.sets, &sets),
+            }
         }
         Ok(grouping)
     }
@@ -103,9 +109,11 @@ impl Grouping {
                     let text = "GROUP BY takes columns and expressions, not constants or positions";
                     return Err(PlanError::new(key.pos, text));
                 }
-                let known = self.keys.iter().position(|known| known.expr == key.expr);
-                set.insert(known.unwrap_or(self.keys.len()));
-                self.keys.extend(known.is_none().then_some(key));
+                let index = self.indexes.add(&key.expr);
+                set.insert(index);
+                if index == self.keys.len() {
+                    self.keys.push(key);
+                }
             }
         }
         Ok(set)
@@ -180,7 +188,7 @@ impl Grouping {
     /// An output as a set has it: over the keys that are `grouped` by, and with the values of GROUPING. Aggregates keep their
     /// arguments.
     fn of_set(&self, output: &Typed, grouped: &[Typed]) -> Result<Expr> {
-        let index = |expr: &Expr| self.keys.iter().position(|key| key.expr == *expr);
+        let index = |expr: &Expr| self.indexes.get(expr);
         let mut has_stray = false;
         let rewritten = output.expr.clone().transform_down(|expr| {
             let done = |expr| Ok(Transformed::new(expr, true, TreeNodeRecursion::Jump));

@@ -3,6 +3,7 @@
 
 pub(crate) mod aggregate;
 mod aggregate_call;
+mod arguments;
 pub(crate) mod call;
 mod column;
 mod correlation;

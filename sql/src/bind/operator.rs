@@ -1,7 +1,7 @@
 //! The operators that no function is rewritten to: AND, OR, BETWEEN, IN, `||` and OVERLAPS.
 
 use super::expr::ExprScope;
-use super::{Typed, call, literal, size};
+use super::{Typed, arguments, call, literal, size};
 use crate::error::{PlanError, Pos, Result};
 use crate::parse::position::Locate;
 use crate::plan::has_udf_call;
@@ -47,6 +47,39 @@ pub(crate) fn between(
     pos: Pos,
     rules: PlanRules,
 ) -> Result<Typed> {
+    arguments::once_each([value, low, high], pos, rules, |args| {
+        in_range(args, negated, pos, rules)
+    })
+}
+
+/// `x [NOT] BETWEEN SYMMETRIC a AND b`: the bounds may come in either order.
+pub(super) fn between_symmetric(
+    scope: &ExprScope<'_>,
+    value: &ast::Expr,
+    negated: bool,
+    one: &ast::Expr,
+    other: &ast::Expr,
+) -> Result<Typed> {
+    let (pos, rules) = (scope.pos, scope.rules());
+    let bound =
+        |low, high| -> Result<[Typed; 3]> { Ok([scope.bind(value)?, scope.bind(low)?, scope.bind(high)?]) };
+    let either = |there, back| {
+        let ranges = vec![
+            in_range(there, negated, pos, rules)?,
+            in_range(back, negated, pos, rules)?,
+        ];
+        logic(ranges, negated, pos)
+    };
+    // Without the rule, a subquery among the operands has two joins.
+    if !rules.shared_arguments {
+        return either(bound(one, other)?, bound(other, one)?);
+    }
+    arguments::once_each(bound(one, other)?, pos, rules, |[value, one, other]| {
+        either([value.clone(), one.clone(), other.clone()], [value, other, one])
+    })
+}
+
+fn in_range([value, low, high]: [Typed; 3], negated: bool, pos: Pos, rules: PlanRules) -> Result<Typed> {
     let (value_low, low) = orderable(value.clone(), low, pos)?;
     let (value_high, high) = orderable(value, high, pos)?;
     if let Some(bound) = [&low, &high].into_iter().find(|bound| bound.ty.is_nested()) {
@@ -128,10 +161,8 @@ pub(crate) fn in_list(
     }
     // Two numbers that are both too large for the type of the whole list would seem equal in it.
     if saturates(&value, &ty) && list.iter().any(|item| saturates(item, &ty)) {
-        size::check(&value, list.len())?;
-        let equal = |item| Ok(compare(value.clone(), Operator::Eq, item, pos, rules)?.expr);
-        let any = any_of(list.into_iter().map(equal).collect::<Result<_>>()?);
-        return Ok(Typed::new(any, DataType::Boolean, pos).negated(negated));
+        let equal = |value, item| Ok(compare(value, Operator::Eq, item, pos, rules)?.expr);
+        return Ok(any_equal(value, list, pos, rules, equal)?.negated(negated));
     }
     let list = list
         .into_iter()
@@ -139,10 +170,8 @@ pub(crate) fn in_list(
         .collect::<Result<Vec<_>>>()?;
     let value = comparand(value, &ty)?;
     if ty.is_nested() {
-        size::check(&value, list.len())?;
-        let equal = |item| Ok(nested::compare(value.clone(), Operator::Eq, item, pos)?.expr);
-        let any = any_of(list.into_iter().map(equal).collect::<Result<_>>()?);
-        return Ok(Typed::new(any, DataType::Boolean, pos).negated(negated));
+        let equal = |value, item| Ok(nested::compare(value, Operator::Eq, item, pos)?.expr);
+        return Ok(any_equal(value, list, pos, rules, equal)?.negated(negated));
     }
     if types::is_float(&ty) {
         let args = std::iter::once(value).chain(list).map(|typed| typed.expr);
@@ -150,20 +179,38 @@ pub(crate) fn in_list(
         let expr = if negated { Expr::Not(Box::new(any)) } else { any };
         return Ok(Typed::new(expr, DataType::Boolean, pos));
     }
-    let list: Vec<Expr> = list.into_iter().map(|item| item.expr).collect();
     // A call of a function in Java or Python becomes a column.
-    let expr = if list
+    if list
         .iter()
-        .any(|item| item.any_column_refs() || has_udf_call(item))
+        .any(|item| item.expr.any_column_refs() || has_udf_call(&item.expr))
     {
         // The optimizer joins neighbouring lists by their items' texts, as if columns of other names had other values.
-        let equal = |item| binary_expr(value.expr.clone(), Operator::Eq, item);
-        let any = any_of(list.into_iter().map(equal).collect());
-        if negated { Expr::Not(Box::new(any)) } else { any }
-    } else {
-        Expr::InList(InList::new(Box::new(value.expr), list, negated))
-    };
+        let equal = |value: Typed, item: Typed| Ok(binary_expr(value.expr, Operator::Eq, item.expr));
+        return Ok(any_equal(value, list, pos, rules, equal)?.negated(negated));
+    }
+    let list = list.into_iter().map(|item| item.expr).collect();
+    let expr = Expr::InList(InList::new(Box::new(value.expr), list, negated));
     Ok(Typed::new(expr, DataType::Boolean, pos))
+}
+
+/// Whether a value is `equal` to any item.
+fn any_equal(
+    value: Typed,
+    mut list: Vec<Typed>,
+    pos: Pos,
+    rules: PlanRules,
+    equal: impl Fn(Typed, Typed) -> Result<Expr>,
+) -> Result<Typed> {
+    list.insert(0, value);
+    arguments::once(list, pos, rules, |mut list| {
+        let value = list.remove(0);
+        let tests = list.into_iter().map(|item| equal(value.clone(), item));
+        Ok(Typed::new(
+            any_of(tests.collect::<Result<_>>()?),
+            DataType::Boolean,
+            pos,
+        ))
+    })
 }
 
 /// OR of all, no deeper than it must be.
@@ -196,29 +243,37 @@ pub(crate) fn concat(left: Typed, right: Typed, pos: Pos) -> Result<Typed> {
 /// `(start, end or interval) OVERLAPS (start, end or interval)`. Periods that touch overlap.
 pub(super) fn overlaps(scope: &ExprScope<'_>, left: &ast::Expr, right: &ast::Expr) -> Result<Typed> {
     let pos = scope.pos;
-    let period = |expr: &ast::Expr| {
-        let (start, mut end) = match expr {
-            ast::Expr::Tuple(items) if items.len() == 2 => (scope.bind(&items[0])?, scope.bind(&items[1])?),
-            _ => {
-                return Err(PlanError::new(
-                    pos.at(expr),
-                    "OVERLAPS requires (start, end) or (start, INTERVAL ...) on each side",
-                ));
-            }
-        };
+    let rules = scope.rules();
+    let bounds = |expr: &ast::Expr| match expr {
+        ast::Expr::Tuple(items) if items.len() == 2 => Ok((scope.bind(&items[0])?, scope.bind(&items[1])?)),
+        _ => Err(PlanError::new(
+            pos.at(expr),
+            "OVERLAPS requires (start, end) or (start, INTERVAL ...) on each side",
+        )),
+    };
+    let period = |start: Typed, mut end: Typed| -> Result<(Typed, Typed)> {
         if types::is_interval(&end.ty) {
-            end = arithmetic(start.clone(), ArithmeticOp::Add, end, pos, scope.rules())?;
+            end = arithmetic(start.clone(), ArithmeticOp::Add, end, pos, rules)?;
         }
-        let (both, _) = unify(vec![start, end], "a period", scope.rules())?;
+        let (both, _) = unify(vec![start, end], "a period", rules)?;
         Ok((
             call::by_name(scope, "LEAST", both.clone())?,
             call::by_name(scope, "GREATEST", both)?,
         ))
     };
-    let (left, right) = (period(left)?, period(right)?);
-    let both = vec![
-        compare(left.1, Operator::GtEq, right.0, pos, scope.rules())?,
-        compare(right.1, Operator::GtEq, left.0, pos, scope.rules())?,
-    ];
-    logic(both, true, pos)
+    let (left, right) = (bounds(left)?, bounds(right)?);
+    let args = [left.0, left.1, right.0, right.1];
+    arguments::once_each(
+        args,
+        pos,
+        rules,
+        |[left_start, left_end, right_start, right_end]| {
+            let (left, right) = (period(left_start, left_end)?, period(right_start, right_end)?);
+            let both = vec![
+                compare(left.1, Operator::GtEq, right.0, pos, rules)?,
+                compare(right.1, Operator::GtEq, left.0, pos, rules)?,
+            ];
+            logic(both, true, pos)
+        },
+    )
 }

@@ -9,7 +9,7 @@ use crate::error::{self, Result};
 use crate::parse::sql_type;
 use crate::physical::Compiler;
 use crate::plan::nodes::group_aggregate::LogicalGroupAggregate;
-use crate::plan::{self, UdfCallSite, precision};
+use crate::plan::{self, Template, UdfCallSite, precision};
 use crate::types::{self, Length, SqlType};
 use arrow::array::RecordBatch;
 use arrow::datatypes::{DataType, Schema};
@@ -195,6 +195,13 @@ impl DeclarationTrace {
             // Its first operand is the number of the row.
             Expr::ScalarFunction(call) if call.name() == "VALUES" => {
                 ValueDeclaration::plain(call.args.iter().skip(1).all(is_not_null))
+            }
+            _ if let Some((template, arguments)) = Template::of(value) => {
+                let declared = Vec::from_iter(arguments.iter().map(is_not_null));
+                let of_parameter = |parameter: &Column| {
+                    ValueDeclaration::plain(Template::at(parameter, &declared) == Some(&true))
+                };
+                self.of_value(&template.body, &of_parameter)
             }
             _ if let Some(site) = UdfCallSite::of(value) => ValueDeclaration {
                 is_not_null: site.call.description.result.ends_with(" NOT NULL"),

@@ -2,7 +2,7 @@
 //! what its expression costs, it cannot be recursive, and a job's plan does not know that there was one.
 
 use super::expr::{Clause, ExprScope};
-use super::{Typed, operator, size};
+use super::{Typed, operator};
 use crate::catalog::{Catalog, ClassFunction, DeclaredFunction, UserFunction};
 use crate::columns::ColumnResolver;
 use crate::error::{self, PlanError, Pos, Result};
@@ -11,10 +11,10 @@ use crate::parse::function::{
 };
 use crate::parse::name::QualifiedName;
 use crate::parse::position::Locate;
-use crate::plan::UdfCallSite;
+use crate::plan::{ExprSize, Template, UdfCallSite};
 use crate::types::{self, SqlType};
 use arrow::datatypes::{DataType, Field};
-use datafusion_common::tree_node::{Transformed, TreeNode, TreeNodeRecursion};
+use datafusion_common::tree_node::{Transformed, TreeNode};
 use datafusion_common::{Column, DFSchema, ScalarValue, TableReference};
 use datafusion_expr::Expr;
 use holdfast_functions::nondeterministic::NonDeterministic;
@@ -91,7 +91,7 @@ fn bind_body(
     }
     let mut parts = 0;
     let positional = body.expr.transform_up(|part| {
-        parts += 1;
+        parts += 1 + Template::of(&part).map_or(0, |(template, _)| ExprSize::of(&template.body).parts);
         let position = part.try_as_col().and_then(|column| positions.get(&column.name));
         Ok(match position {
             Some(position) => Transformed::yes(Expr::Column(Column::new_unqualified(position))),
@@ -152,19 +152,10 @@ pub(super) fn call(function: &UserFunction, args: Vec<Typed>, pos: Pos) -> Resul
             format!("wrong number of arguments; expected {}", function.signature),
         ));
     }
-    let mut uses: HashMap<&str, usize> = HashMap::new();
-    let counted = function.body.apply(|part| {
-        if let Expr::Column(column) = part {
-            *uses.entry(column.name.as_str()).or_default() += 1;
-        }
-        Ok(TreeNodeRecursion::Continue)
-    });
-    counted.map_err(error::at(pos))?;
     let mut values = HashMap::new();
     for (index, (value, ty)) in args.into_iter().zip(&function.parameters).enumerate() {
         let name = positional_name(index);
         let value = argument(function, interval::valued(value), ty)?;
-        size::check(&value, uses.get(name.as_str()).copied().unwrap_or(0))?;
         values.insert(name, value.expr);
     }
     let mut random_calls = Vec::new();

@@ -7,12 +7,12 @@ use super::retractions::OperatorLineage;
 use crate::columns::{self, ColumnResolver};
 use crate::error::{self, PlanError, Pos, Result};
 use crate::physical::Compiler;
-use crate::plan::{self, LogicalWindow, WINDOW_COLUMNS};
+use crate::plan::{self, ColumnDefinitions, LogicalWindow, WINDOW_COLUMNS};
 use arrow::datatypes::{Field, Schema, SchemaRef};
-use datafusion_common::tree_node::{Transformed, TreeNode};
 use datafusion_common::{Column, DFSchema};
-use datafusion_expr::utils::conjunction;
+use datafusion_expr::utils::{conjunction, split_conjunction_owned};
 use datafusion_expr::{Expr, ExprSchemable};
+use holdfast_common::plan_rules::PlanRules;
 use holdfast_dataflow::operator::{CalcSpec, OperatorSpec, WindowAssignSpec};
 use holdfast_functions::typing;
 use std::collections::HashSet;
@@ -50,12 +50,11 @@ pub(super) type Branches = Vec<Branch>;
 impl Upstream {
     /// Whether an expression needs the window's columns.
     pub(super) fn needs_window(&self, expr: &Expr) -> bool {
-        let width = self.schema.fields().len();
-        self.window.is_some()
-            && expr
-                .column_refs()
-                .iter()
-                .any(|c| self.schema.index_of(&c.name).is_ok_and(|i| i + 3 >= width))
+        let is_bound = |name: &String| {
+            let mut bounds = self.schema.fields().iter().rev().take(WINDOW_COLUMNS.len());
+            bounds.any(|field| field.name() == name)
+        };
+        self.window.is_some() && expr.column_refs().iter().any(|column| is_bound(&column.name))
     }
 
     pub(super) fn all(self) -> Branch {
@@ -78,6 +77,42 @@ impl Branch {
             .extend((width - added..width).map(|index| column(&upstream.schema, index)));
         Self { upstream, ..self }
     }
+
+    /// Adds a condition over its columns, which `input` names.
+    pub(super) fn filter(
+        &mut self,
+        predicate: &Expr,
+        input: &ColumnResolver<'_>,
+        rules: PlanRules,
+        pos: Pos,
+    ) -> Result<()> {
+        let definitions = ColumnDefinitions {
+            columns: input,
+            exprs: &self.columns,
+        };
+        let conditions = definitions.inline_conditions(split_conjunction_owned(predicate.clone()), rules);
+        self.filters.extend(conditions.map_err(error::at(pos))?);
+        Ok(())
+    }
+
+    /// Replaces its columns, which `input` names, by expressions over them.
+    pub(super) fn project(
+        &mut self,
+        exprs: &[Expr],
+        input: &ColumnResolver<'_>,
+        rules: PlanRules,
+        pos: Pos,
+    ) -> Result<()> {
+        let definitions = ColumnDefinitions {
+            columns: input,
+            exprs: &self.columns,
+        };
+        let columns = exprs
+            .iter()
+            .map(|expr| definitions.inline(expr.clone(), rules).map_err(error::at(pos)));
+        self.columns = columns.collect::<Result<_>>()?;
+        Ok(())
+    }
 }
 
 /// A reference to an upstream column.
@@ -92,20 +127,11 @@ pub(super) fn substitute(
     columns: &[Expr],
     pos: Pos,
 ) -> Result<Expr> {
-    expr.clone()
-        .unalias_nested()
-        .data
-        .transform_up(|e| match &e {
-            Expr::Column(c) => {
-                let index = input
-                    .index_of(c)
-                    .map_or_else(|| input.schema().index_of_column(c), Ok)?;
-                Ok(Transformed::yes(columns[index].clone()))
-            }
-            _ => Ok(Transformed::no(e)),
-        })
-        .map(|t| t.data)
-        .map_err(error::at(pos))
+    let definitions = ColumnDefinitions {
+        columns: input,
+        exprs: columns,
+    };
+    definitions.copy_into(expr.clone()).map_err(error::at(pos))
 }
 
 /// Field names made distinct.
@@ -266,12 +292,7 @@ pub(super) fn with_window(schema: &Schema, time: usize) -> SchemaRef {
 /// The input column that a plain expression is.
 pub(super) fn plain_index(expr: &Expr, input: &ColumnResolver<'_>, pos: Pos) -> Result<usize> {
     match expr {
-        Expr::Column(c) => {
-            let index = input
-                .index_of(c)
-                .map_or_else(|| input.schema().index_of_column(c), Ok);
-            index.map_err(error::at(pos))
-        }
+        Expr::Column(c) => input.require(c).map_err(error::at(pos)),
         Expr::Alias(alias) => plain_index(&alias.expr, input, pos),
         other => Err(PlanError::new(pos, format!("{other} is not a column"))),
     }
@@ -296,18 +317,11 @@ pub(super) fn typed_fields(
     schema: &SchemaRef,
     pos: Pos,
 ) -> Result<Vec<Field>> {
-    let indexes = columns::indexes_by_name(schema);
-    let columns = DFSchema::try_from(Arc::clone(schema));
-    let columns = columns.map_err(error::at(pos))?;
+    let schema = DFSchema::try_from(Arc::clone(schema)).map_err(error::at(pos))?;
+    let columns = ColumnResolver::new(&schema);
     let fields = exprs.iter().zip(names).map(|(expr, name)| {
-        let known = match expr {
-            Expr::Column(c) => indexes
-                .get(c.name.as_str())
-                .map(|i| schema.field(*i).data_type().clone()),
-            _ => None,
-        };
-        let ty = known.map_or_else(|| expr.get_type(&columns), Ok);
-        Ok(Field::new(name, ty.map_err(error::at(pos))?, true))
+        let ty = expr.get_type(&columns).map_err(error::at(pos))?;
+        Ok(Field::new(name, ty, true))
     });
     fields.collect()
 }

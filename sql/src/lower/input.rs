@@ -5,7 +5,9 @@ use super::branch::{Branch, Upstream, distinct_names, substitute};
 use super::dag::{DagNode, Exchange};
 use crate::columns::ColumnResolver;
 use crate::error::{self, Pos, Result};
+use crate::plan::ExprNumbers;
 use arrow::datatypes::{DataType, Field, Schema, SchemaRef};
+use datafusion_common::ExprSchema;
 use datafusion_expr::{Expr, ExprSchemable, LogicalPlan, lit};
 use holdfast_common::plan_rules::PlanRules;
 use holdfast_dataflow::operator::OperatorSpec;
@@ -27,14 +29,9 @@ impl Lowering<'_> {
         values: &[Expr],
         pos: Pos,
     ) -> Result<OperatorInput> {
-        let mut exprs = kept;
-        let mut indexes = Vec::with_capacity(values.len());
-        for value in values {
-            indexes.push(exprs.iter().position(|known| known == value).unwrap_or_else(|| {
-                exprs.push(value.clone());
-                exprs.len() - 1
-            }));
-        }
+        let mut numbers = ExprNumbers::starting_with(kept);
+        let indexes = values.iter().map(|value| numbers.add(value)).collect();
+        let mut exprs = numbers.into_exprs();
         // Rows travel and are kept by their columns, so they have one even where only their number counts.
         if exprs.is_empty() {
             exprs.push(lit(true));
@@ -47,7 +44,7 @@ impl Lowering<'_> {
             }
             None => Ok((
                 "$value".to_owned(),
-                expr.get_type(plan.schema()).map_err(error::at(pos))?,
+                expr.get_type(&columns).map_err(error::at(pos))?,
             )),
         };
         let wanted = schema_of(exprs.iter().map(field).collect::<Result<_>>()?);
@@ -99,7 +96,31 @@ pub(super) fn key(
     as_key: fn(Expr, &DataType, PlanRules) -> Expr,
     rules: PlanRules,
 ) -> Expr {
-    match value.get_type(plan.schema()) {
+    key_over(value, plan.schema(), as_key, rules)
+}
+
+/// The [`key`] of each value.
+pub(super) fn keys(
+    values: &[Expr],
+    plan: &LogicalPlan,
+    as_key: fn(Expr, &DataType, PlanRules) -> Expr,
+    rules: PlanRules,
+) -> Vec<Expr> {
+    let columns = ColumnResolver::new(plan.schema());
+    Vec::from_iter(
+        values
+            .iter()
+            .map(|value| key_over(value, &columns, as_key, rules)),
+    )
+}
+
+fn key_over(
+    value: &Expr,
+    columns: &dyn ExprSchema,
+    as_key: fn(Expr, &DataType, PlanRules) -> Expr,
+    rules: PlanRules,
+) -> Expr {
+    match value.get_type(columns) {
         Ok(ty) => as_key(value.clone(), &ty, rules),
         Err(_) => value.clone(),
     }

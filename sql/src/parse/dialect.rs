@@ -16,6 +16,10 @@ pub(crate) const TABLE_ARGUMENT: &str = "TABLE";
 /// Marks `table PARTITION BY keys` likewise: the value is a tuple of the table and the keys.
 pub(crate) const PARTITIONED_ARGUMENT: &str = "PARTITION BY";
 
+/// Custom operators, whose right side is `low AND high`.
+pub(crate) const BETWEEN_SYMMETRIC: &str = "BETWEEN SYMMETRIC";
+pub(crate) const NOT_BETWEEN_SYMMETRIC: &str = "NOT BETWEEN SYMMETRIC";
+
 /// Identifiers are quoted with backticks, strings with single quotes, without escapes but the doubled quote.
 #[derive(Debug, Default)]
 pub(crate) struct FlinkDialect {
@@ -314,25 +318,29 @@ fn between_symmetric(
         Ok(bounds) => bounds,
         Err(error) => return Some(Err(error)),
     };
-    let between = |low: &Expr, high: &Expr| Expr::Between {
-        expr: Box::new(value.clone()),
-        negated,
-        low: Box::new(low.clone()),
-        high: Box::new(high.clone()),
-    };
-    let there = between(&low, &high);
+    let (value, low, high) = (Box::new(value.clone()), Box::new(low), Box::new(high));
     if !symmetric {
-        return Some(Ok(there));
+        return Some(Ok(Expr::Between {
+            expr: value,
+            negated,
+            low,
+            high,
+        }));
     }
-    Some(Ok(Expr::Nested(Box::new(Expr::BinaryOp {
-        left: Box::new(there),
-        op: if negated {
-            BinaryOperator::And
-        } else {
-            BinaryOperator::Or
-        },
-        right: Box::new(between(&high, &low)),
-    }))))
+    let name = if negated {
+        NOT_BETWEEN_SYMMETRIC
+    } else {
+        BETWEEN_SYMMETRIC
+    };
+    Some(Ok(Expr::BinaryOp {
+        left: value,
+        op: BinaryOperator::Custom(name.to_owned()),
+        right: Box::new(Expr::BinaryOp {
+            left: low,
+            op: BinaryOperator::And,
+            right: high,
+        }),
+    }))
 }
 
 /// What follows `PARTITION BY` after a table or a subquery: one column, or several in brackets.

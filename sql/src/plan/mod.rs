@@ -4,19 +4,26 @@
 //!
 //! The binder and the optimizer call these traits and do not list the kinds of nodes.
 
+mod expr_numbers;
+mod expr_size;
 mod extension;
 pub(crate) mod nodes;
 pub(crate) mod precision;
 pub(crate) mod predicates;
 pub(crate) mod pushdown;
+pub(crate) mod schemas;
+mod template;
 mod time_attributes;
 mod udf_aggregate;
 mod udf_call;
 mod upsert_key;
 mod window;
 
+pub(crate) use expr_numbers::ExprNumbers;
+pub(crate) use expr_size::ExprSize;
 pub(crate) use extension::{Decorrelation, ExtensionNode, InputColumn, KeyedNode, QualifiedField, extension};
 pub(crate) use nodes::projection::{may_be_null, projection};
+pub(crate) use template::{ColumnDefinitions, Template};
 pub(crate) use time_attributes::{TimeAttributes, is_proctime, time_attributes};
 pub(crate) use udf_aggregate::UdfAggregate;
 pub(crate) use udf_call::{UdfCallSite, has_udf_call};

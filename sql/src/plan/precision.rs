@@ -3,8 +3,9 @@
 //! value comes from. What a nested type declares ([`crate::members`]) is traced in the same way.
 
 use super::nodes::match_recognize::MatchReference;
-use super::{ColumnLineage, UdfAggregate, UdfCallSite};
+use super::{ColumnLineage, Template, UdfAggregate, UdfCallSite};
 use crate::catalog::CatalogTable;
+use crate::columns::ColumnResolver;
 use crate::error::{self, Pos, Result};
 use crate::members::{self, greatest};
 use crate::types::{self, Length};
@@ -22,7 +23,8 @@ use std::collections::HashMap;
 pub(crate) fn plan(plan: LogicalPlan, pos: Pos) -> Result<LogicalPlan> {
     let annotated = plan.transform_up(|node| {
         let inputs: Vec<LogicalPlan> = node.inputs().into_iter().cloned().collect();
-        node.map_expressions(|expr| annotate_casts(expr, &|column| in_inputs(&inputs, column)))
+        let trace = PrecisionTrace::default();
+        node.map_expressions(|expr| annotate_casts(expr, &|column| trace.in_inputs(&inputs, column)))
     });
     annotated.map(|plan| plan.data).map_err(error::at(pos))
 }
@@ -45,11 +47,24 @@ pub(crate) fn of(value: &Expr, input: Option<&LogicalPlan>) -> Option<Length> {
     digits(value, &|column| in_inputs(input, column))
 }
 
+/// The declared precision of each column of a plan.
+pub(crate) fn of_columns(plan: &LogicalPlan) -> Vec<Option<Length>> {
+    let trace = PrecisionTrace::default();
+    Vec::from_iter((0..plan.schema().fields().len()).map(|index| trace.of_output(plan, index)))
+}
+
 /// The precision of a column, where it is known.
 type OfColumn<'a> = &'a dyn Fn(&Column) -> Option<Length>;
 
 fn annotate_casts(expr: Expr, of_column: OfColumn<'_>) -> datafusion_common::Result<Transformed<Expr>> {
     expr.transform_up(|part| {
+        if Template::of(&part).is_some() {
+            return Template::map_body(part, |body, arguments| {
+                annotate_casts(body, &|parameter| {
+                    digits(Template::at(parameter, arguments)?, of_column)
+                })
+            });
+        }
         Ok(
             match cast::written_value(&part).and_then(|value| digits(value, of_column)) {
                 Some(digits) => Transformed::yes(cast::with_source_digits(part, &digits)),
@@ -65,6 +80,12 @@ fn digits(expr: &Expr, of_column: OfColumn<'_>) -> Option<Length> {
         Expr::Column(column) => of_column(column),
         Expr::Alias(alias) => digits(&alias.expr, of_column),
         _ if let Some((function, _)) = UdfAggregate::of(expr) => function.length.clone(),
+        _ if let Some((template, arguments)) = Template::of(expr) => {
+            let declared = Vec::from_iter(arguments.iter().map(|argument| digits(argument, of_column)));
+            digits(&template.body, &|parameter| {
+                Template::at(parameter, &declared)?.clone()
+            })
+        }
         Expr::AggregateFunction(call) => digits(call.params.args.first()?, of_column),
         Expr::Case(case) => {
             let results = case
@@ -161,33 +182,49 @@ fn in_inputs<'a>(inputs: impl IntoIterator<Item = &'a LogicalPlan>, column: &Col
     PrecisionTrace::default().in_inputs(inputs, column)
 }
 
-/// The columns that one search has visited. Without it, views that each rebuild a ROW would take exponential time.
+/// A search through plans, whose nodes are identified by their addresses.
 #[derive(Default)]
-struct PrecisionTrace(RefCell<HashMap<PlanColumn, Option<Length>>>);
+struct PrecisionTrace<'a> {
+    /// The columns that it has visited. Without them, views that each rebuild a ROW would take exponential time.
+    known: RefCell<HashMap<PlanColumn, Option<Length>>>,
+    /// The nodes in which it has looked for a column. A resolver pays off from the second column on.
+    resolvers: RefCell<HashMap<*const LogicalPlan, Option<ColumnResolver<'a>>>>,
+}
 
-/// A node by its address, and the index of a column.
+/// A node, and the index of a column.
 type PlanColumn = (*const LogicalPlan, usize);
 
-impl PrecisionTrace {
-    fn in_inputs<'a>(
+impl<'a> PrecisionTrace<'a> {
+    fn in_inputs(
         &self,
         inputs: impl IntoIterator<Item = &'a LogicalPlan>,
         column: &Column,
     ) -> Option<Length> {
         let mut inputs = inputs.into_iter();
-        let (input, index) =
-            inputs.find_map(|input| Some((input, input.schema().maybe_index_of_column(column)?)))?;
+        let (input, index) = inputs.find_map(|input| Some((input, self.index_of(input, column)?)))?;
         self.of_output(input, index)
     }
 
+    fn index_of(&self, plan: &'a LogicalPlan, column: &Column) -> Option<usize> {
+        let mut resolvers = self.resolvers.borrow_mut();
+        let address = std::ptr::from_ref(plan);
+        let Some(resolver) = resolvers.get_mut(&address) else {
+            resolvers.insert(address, None);
+            return plan.schema().maybe_index_of_column(column);
+        };
+        resolver
+            .get_or_insert_with(|| ColumnResolver::new(plan.schema()))
+            .index_of(column)
+    }
+
     /// The precision of a plan's column.
-    fn of_output(&self, plan: &LogicalPlan, index: usize) -> Option<Length> {
+    fn of_output(&self, plan: &'a LogicalPlan, index: usize) -> Option<Length> {
         let (relation, field) = plan.schema().qualified_field(index);
         if !can_be_declared(field.data_type()) {
             return None;
         }
         let key = (std::ptr::from_ref(plan), index);
-        if let Some(known) = self.0.borrow().get(&key) {
+        if let Some(known) = self.known.borrow().get(&key) {
             return known.clone();
         }
         let of_input = |column: &Column| self.in_inputs(plan.inputs(), column);
@@ -207,7 +244,7 @@ impl PrecisionTrace {
             ),
             ColumnLineage::SameName => of_input(&Column::new(relation.cloned(), field.name())),
         };
-        self.0.borrow_mut().insert(key, found.clone());
+        self.known.borrow_mut().insert(key, found.clone());
         found
     }
 }

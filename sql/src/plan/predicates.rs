@@ -1,8 +1,8 @@
 //! Analysis of conditions: their conjuncts and branches, their equalities, and whether they reject NULL.
 
-use super::UdfCallSite;
-use datafusion_common::ScalarValue;
-use datafusion_common::tree_node::TreeNode;
+use super::{Template, UdfCallSite};
+use datafusion_common::tree_node::{TreeNode, TreeNodeRecursion};
+use datafusion_common::{Column, ScalarValue};
 use datafusion_expr::expr::BinaryExpr;
 use datafusion_expr::utils::{conjunction, disjunction, split_binary, split_conjunction_owned};
 use datafusion_expr::{Expr, Operator};
@@ -89,6 +89,36 @@ fn is_same_condition(one: &Expr, other: &Expr) -> bool {
         }
         _ => one == other,
     }
+}
+
+/// Visits the columns that an expression reads for every row.
+pub(crate) fn for_each_unguarded_column(expr: &Expr, visit: &mut dyn FnMut(&Column)) {
+    let _ = expr.apply(|part| {
+        if let Some((template, arguments)) = Template::of(part) {
+            for index in template.unguarded_arguments(arguments.len()) {
+                for_each_unguarded_column(&arguments[index], visit);
+            }
+            return Ok(TreeNodeRecursion::Jump);
+        }
+        let first = match part {
+            Expr::Case(case) => case.when_then_expr.first().map(|(when, _)| when.as_ref()),
+            Expr::BinaryExpr(both) if matches!(both.op, Operator::And | Operator::Or) => {
+                Some(both.left.as_ref())
+            }
+            Expr::ScalarFunction(call) if BoundFunction::of(part).and_then(logic::is_and).is_some() => {
+                call.args.first()
+            }
+            _ => None,
+        };
+        if let Some(first) = first {
+            for_each_unguarded_column(first, visit);
+            return Ok(TreeNodeRecursion::Jump);
+        }
+        if let Expr::Column(column) = part {
+            visit(column);
+        }
+        Ok(TreeNodeRecursion::Continue)
+    });
 }
 
 /// Whether an expression has a call such as `RAND()`.

@@ -15,6 +15,7 @@ use holdfast_dataflow::connector::ConnectorRegistry;
 use holdfast_dataflow::operator::{ResultKey, WindowOutput};
 use holdfast_functions::BoundFunction;
 use holdfast_functions::nondeterministic::NonDeterministic;
+use std::collections::BTreeSet;
 
 /// What deriving an upsert key needs beside the plan.
 #[derive(Clone, Copy)]
@@ -119,7 +120,7 @@ impl UpsertKey {
         let mut roles = vec![KeyRole::Free; width];
         let mut parts = 0;
         // A column may be named twice.
-        for column in (0..width).filter(|column| indexes.contains(column)) {
+        for column in BTreeSet::from_iter(indexes.iter().copied().filter(|column| *column < width)) {
             roles[column] = KeyRole::Part(parts);
             parts += 1;
         }

@@ -20,7 +20,7 @@ use std::sync::Arc;
 
 /// Sends a query's rows to the client. Every TIMESTAMP_LTZ column becomes a TIMESTAMP.
 pub(super) fn to_client(plan: LogicalPlan, pos: Pos) -> Result<BoundInsert> {
-    collect(plan, pos, |column| match &column.ty {
+    collect(plan, pos, |_, ty| match ty {
         DataType::Timestamp(unit, _) => DataType::Timestamp(*unit, None),
         other => other.clone(),
     })
@@ -35,13 +35,8 @@ pub(super) fn mark_members(query: &mut BoundInsert, zone: Zone) -> Result<()> {
         .iter()
         .any(|field| field.data_type().is_nested());
     if has_members {
-        let shown = |column: &Typed| {
-            shown_type(
-                &column.ty,
-                precision::of(&column.expr, Some(&query.plan)).as_ref(),
-                zone,
-            )
-        };
+        let lengths = precision::of_columns(&query.plan);
+        let shown = |index: usize, ty: &DataType| shown_type(ty, lengths[index].as_ref(), zone);
         let marked = collect(query.plan.clone(), query.pos, shown)?;
         if marked.table.physical != query.table.physical {
             *query = marked;
@@ -50,14 +45,18 @@ pub(super) fn mark_members(query: &mut BoundInsert, zone: Zone) -> Result<()> {
     Ok(())
 }
 
-fn collect(plan: LogicalPlan, pos: Pos, type_of: impl Fn(&Typed) -> DataType) -> Result<BoundInsert> {
+fn collect(
+    plan: LogicalPlan,
+    pos: Pos,
+    type_of: impl Fn(usize, &DataType) -> DataType,
+) -> Result<BoundInsert> {
     let mut outputs = Vec::new();
     let mut fields = Vec::new();
-    for (relation, field) in plan.schema().iter() {
+    for (index, (relation, field)) in plan.schema().iter().enumerate() {
         let column = Typed::new(Expr::from((relation, field)), field.data_type().clone(), pos);
         let place = format!("in the result's column '{}'", field.name());
         raw::refuse(&column.ty, &place, pos)?;
-        let shown = type_of(&column);
+        let shown = type_of(index, &column.ty);
         outputs.push(typing::coerce(column, &shown)?.expr.alias(field.name()));
         fields.push(Field::new(field.name(), shown, true));
     }

@@ -45,7 +45,7 @@ impl BoundJob {
         let mut parts = 0_usize;
         for insert in inserts {
             let bound = insert::bind(catalog, insert, settings)?;
-            parts = parts.saturating_add(size::check_query(&bound.plan, bound.pos)?);
+            parts = parts.saturating_add(size::check_optimized(&bound.plan, bound.pos, catalog.rules())?);
             size::check_parts(parts, bound.pos)?;
             all.push(bound);
         }
@@ -72,6 +72,7 @@ impl BoundJob {
         if limit.is_some() && plan::has_updating_node(&plan) {
             (plan, limit) = (Binder::new(catalog).query(&whole, pos)?, None);
         }
+        size::check_optimized(&plan, pos, catalog.rules())?;
         let column_width = settings.column_width();
         Ok(BoundJob {
             rules: catalog.rules(),

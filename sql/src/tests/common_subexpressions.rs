@@ -60,6 +60,18 @@ fn what_is_guarded_everywhere_is_not_computed_for_other_rows() {
 }
 
 #[test]
+fn a_value_that_a_branch_tests_and_returns_is_computed_once() {
+    let found = run(|f| {
+        let later = when(f().gt(lit(8)), f()).otherwise(f() + lit(10)).unwrap();
+        (
+            None,
+            vec![when(col("n").lt(lit(7)), lit(0)).otherwise(later).unwrap()],
+        )
+    });
+    assert_eq!(found, (3, vec![0, 0, 0, 0, 0, 0, 0, 17, 18, 9]));
+}
+
+#[test]
 fn results_and_errors_are_those_of_the_plain_expression() {
     let table = "CREATE TABLE t (i INT, j INT, s STRING) WITH ('connector' = 'datagen')";
     for (expression, expected) in [

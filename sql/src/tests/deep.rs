@@ -7,7 +7,7 @@ use arrow::array::{Array, AsArray};
 use arrow::datatypes::Int32Type;
 use holdfast_common::config::Configuration;
 use holdfast_common::limits::{
-    SLOT_STACK_BYTES, SQL_CHAIN_MAX, SQL_DEPTH_MAX, SQL_NESTING_MAX, SQL_TEXT_BYTES_MAX,
+    SLOT_STACK_BYTES, SQL_CHAIN_MAX, SQL_DEPTH_MAX, SQL_NESTING_MAX, SQL_PARTS_MAX, SQL_TEXT_BYTES_MAX,
 };
 use holdfast_dataflow::graph::JobGraph;
 
@@ -248,32 +248,23 @@ fn depth_and_size_count_over_views() {
     assert!(planned(&views(30, "SELECT i + 1 AS i FROM v", "WHERE i > 1")).is_ok());
     let deep = refusal(&views(1000, "SELECT i + 1 AS i FROM v", ""));
     assert!(deep.message.contains("levels deep"), "{deep}");
-    for (query, condition) in [
-        ("SELECT i FROM v UNION ALL SELECT i FROM v", ""),
-        // The condition goes down to the table, and `i` is twice as long in every view.
-        ("SELECT i + i AS i FROM v", "WHERE i > 1"),
-    ] {
-        let large = refusal(&views(40, query, condition));
-        assert!(large.message.contains("once its views are expanded"), "{large}");
-    }
+    let large = refusal(&views(40, "SELECT i FROM v UNION ALL SELECT i FROM v", ""));
+    assert!(large.message.contains("once its views are expanded"), "{large}");
+    // With copies, `i` would be twice as long in every view.
+    assert!(planned(&views(40, "SELECT i + i AS i FROM v", "WHERE i > 1")).is_ok());
 }
 
 #[test]
-fn functions_that_repeat_their_arguments_do_not_grow_for_ever() {
-    let around: [fn(&str) -> String; 3] = [
-        |inner| format!("NULLIF({inner}, 1)"),
-        |inner| format!("COALESCE({inner}, 1)"),
-        |inner| format!("CASE {inner} WHEN 1 THEN 2 WHEN 3 THEN 4 ELSE 5 END"),
-    ];
-    for wrap in around {
-        let nested = |levels: usize| {
-            let expression = (0..levels).fold("i".to_owned(), |inner, _| wrap(&inner));
-            format!("INSERT INTO ints SELECT {expression} FROM t")
-        };
-        assert!(planned(&nested(4)).is_ok(), "{}", nested(4));
-        let error = refusal(&nested(30));
-        assert!(error.message.contains("grows beyond"), "{error}");
+fn functions_that_double_their_bodies_do_not_grow_for_ever() {
+    let mut script = "CREATE FUNCTION f0(x INT) RETURN x + 1; ".to_owned();
+    for n in 1..30 {
+        script += &format!(
+            "CREATE FUNCTION f{n}(x INT) RETURN f{0}(x) * f{0}(x + 1); ",
+            n - 1
+        );
     }
+    let error = refusal(&(script + "INSERT INTO ints SELECT f29(i) FROM t"));
+    assert!(error.message.contains(&SQL_PARTS_MAX.to_string()), "{error}");
 }
 
 /// Where the parser fails inside something that it can take for something else as well, it tries that too.

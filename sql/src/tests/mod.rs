@@ -1,6 +1,7 @@
 //! Whole scripts: golden plans and errors, evaluated expressions, depth and size, determinism, the examples.
 #![allow(clippy::unwrap_used)]
 
+mod arguments;
 mod catalogs;
 mod common_subexpressions;
 mod deep;

@@ -4,11 +4,10 @@ use super::Lower;
 use crate::columns::ColumnResolver;
 use crate::error::{Pos, Result};
 use crate::lower::Lowering;
-use crate::lower::branch::{Branch, Branches, substitute};
+use crate::lower::branch::{Branch, Branches};
 use crate::lower::rewrite::deferred_columns::guards_a_column;
 use datafusion_common::DFSchema;
 use datafusion_common::tree_node::{TreeNode, TreeNodeRecursion};
-use datafusion_expr::utils::split_conjunction_owned;
 use datafusion_expr::{Expr, Filter, Projection, SubqueryAlias};
 
 impl Lower for SubqueryAlias {
@@ -23,8 +22,7 @@ impl Lower for Filter {
         let input = ColumnResolver::new(self.input.schema());
         lowering.dag.add_lines_of([&self.predicate]);
         for branch in &mut branches {
-            let predicate = substitute(&self.predicate, &input, &branch.columns, pos)?;
-            branch.filters.extend(split_conjunction_owned(predicate));
+            branch.filter(&self.predicate, &input, lowering.rules, pos)?;
         }
         Ok(branches)
     }
@@ -45,11 +43,7 @@ impl Lower for Projection {
         }
         lowering.dag.add_lines_of(&self.expr);
         for branch in &mut branches {
-            let columns = self
-                .expr
-                .iter()
-                .map(|expr| substitute(expr, &input, &branch.columns, pos));
-            branch.columns = columns.collect::<Result<_>>()?;
+            branch.project(&self.expr, &input, lowering.rules, pos)?;
         }
         Ok(branches)
     }

@@ -6,7 +6,7 @@ use crate::error::{PlanError, Pos, Result};
 use crate::lower::Lowering;
 use crate::lower::branch::{Branch, Branches};
 use crate::lower::dag::{DagNode, Exchange};
-use crate::lower::input::key;
+use crate::lower::input;
 use crate::lower::sink::SinkPath;
 use crate::plan::nodes::group_aggregate::LogicalGroupAggregate;
 use datafusion_common::DFSchema;
@@ -34,8 +34,7 @@ impl Lowering<'_> {
             ));
         }
         let keys = &group.keys;
-        let as_key = |value| key(value, &group.input, floats::as_key, self.rules);
-        let mut values: Vec<Expr> = keys.iter().map(as_key).collect();
+        let mut values = input::keys(keys, &group.input, floats::as_key, self.rules);
         let mut aggregates = Vec::new();
         let mut user_calls = Vec::new();
         for (call, (_, result)) in group.calls.iter().zip(&group.results) {

@@ -215,10 +215,8 @@ impl Lowering<'_> {
 /// Whether a column has another value in a retraction than in the original row: it is non-deterministic or message metadata.
 fn differs_on_retraction(table: &CatalogTable, index: usize) -> bool {
     let is_metadata = |name: &str| {
-        table
-            .physical
-            .index_of(name)
-            .is_ok_and(|at| table.spec.metadata.contains_key(&at))
+        let mut metadata = table.spec.metadata.keys();
+        metadata.any(|at| table.physical.field(*at).name() == name)
     };
     let passes = |part: &Expr| {
         Ok(NonDeterministic::of(part).is_some()

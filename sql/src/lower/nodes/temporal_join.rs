@@ -22,7 +22,6 @@ use crate::plan::{self, ExtensionNode, KeyContext};
 use arrow::datatypes::Schema;
 use datafusion_common::DFSchema;
 use datafusion_expr::expr::Case;
-use datafusion_expr::utils::split_conjunction_owned;
 use datafusion_expr::{Expr, LogicalPlan};
 use holdfast_dataflow::operator::{OperatorSpec, RecallSpec, TemporalJoinSpec};
 use holdfast_functions::floats;
@@ -186,18 +185,13 @@ impl Lowering<'_> {
             LogicalPlan::Filter(filter) => {
                 let mut branch = self.versions(&filter.input, pos)?;
                 let input = ColumnResolver::new(filter.input.schema());
-                let predicate = substitute(&filter.predicate, &input, &branch.columns, pos)?;
-                branch.filters.extend(split_conjunction_owned(predicate));
+                branch.filter(&filter.predicate, &input, self.rules, pos)?;
                 Ok(branch)
             }
             LogicalPlan::Projection(projection) => {
                 let mut branch = self.versions(&projection.input, pos)?;
                 let input = ColumnResolver::new(projection.input.schema());
-                let columns = projection
-                    .expr
-                    .iter()
-                    .map(|expr| substitute(expr, &input, &branch.columns, pos));
-                branch.columns = columns.collect::<Result<_>>()?;
+                branch.project(&projection.expr, &input, self.rules, pos)?;
                 Ok(branch)
             }
             _ if let Some(call) = LogicalFunctionCall::scalar(plan) => {

@@ -5,19 +5,18 @@
 //! a CASE reads is evaluated in that branch.
 
 use crate::catalog::{CatalogTable, ScanSource, scanned_table};
-use crate::columns::ColumnResolver;
+use crate::columns::{self, ColumnResolver};
 use crate::error::{self, DataFusionResult, Pos, Result};
 use crate::lower::branch::Branch;
-use crate::plan;
+use crate::plan::predicates::for_each_unguarded_column;
+use crate::plan::{self, Template};
 use arrow::datatypes::Schema;
 use datafusion_common::Column;
 use datafusion_common::tree_node::{Transformed, TreeNode, TreeNodeRecursion};
-use datafusion_expr::{Expr, LogicalPlan, LogicalPlanBuilder, Operator, TableScan};
-use holdfast_functions::BoundFunction;
+use datafusion_expr::{Expr, LogicalPlan, LogicalPlanBuilder, TableScan};
 use holdfast_functions::nondeterministic::NonDeterministic;
-use holdfast_functions::operators::logic;
 use holdfast_functions::typing;
-use std::collections::BTreeSet;
+use std::collections::{BTreeSet, HashMap};
 use std::sync::Arc;
 
 /// Parts that a projection may grow to by repeating a subquery's expressions. Nested views multiply them.
@@ -51,8 +50,9 @@ fn above_scan(scan: &TableScan) -> DataFusionResult<Option<LogicalPlan>> {
     else {
         return Ok(None);
     };
+    let indexes = columns::indexes_by_name(&table.schema);
     let deferred: BTreeSet<usize> = (0..exprs.len())
-        .filter(|index| is_deferred(table, exprs, *index))
+        .filter(|index| is_deferred(table, exprs, &indexes, *index))
         .collect();
     if deferred.is_empty() {
         return Ok(None);
@@ -67,7 +67,10 @@ fn above_scan(scan: &TableScan) -> DataFusionResult<Option<LogicalPlan>> {
         let expr = exprs[index].clone().transform_down(|part| {
             let name = part.try_as_col().map(|column| &column.name);
             Ok(
-                match name.or_else(|| local_time_column(table, exprs, &part)).cloned() {
+                match name
+                    .or_else(|| local_time_column(table, exprs, &indexes, &part))
+                    .cloned()
+                {
                     Some(name) => Transformed::new(qualified(&name), true, TreeNodeRecursion::Jump),
                     None => Transformed::no(part),
                 },
@@ -84,22 +87,26 @@ fn above_scan(scan: &TableScan) -> DataFusionResult<Option<LogicalPlan>> {
 }
 
 /// The metadata column that an expression is. The source emits one that is an instant as local time, by a cast.
-fn local_time_column<'a>(table: &'a CatalogTable, exprs: &[Expr], part: &Expr) -> Option<&'a String> {
+fn local_time_column<'a>(
+    table: &'a CatalogTable,
+    exprs: &[Expr],
+    indexes: &HashMap<&str, usize>,
+    part: &Expr,
+) -> Option<&'a String> {
     let mut metadata = table
         .spec
         .metadata
         .keys()
         .map(|index| table.physical.field(*index).name());
     metadata.find(|name| {
-        table
-            .schema
-            .index_of(name)
-            .is_ok_and(|index| exprs[index] == *part)
+        indexes
+            .get(name.as_str())
+            .is_some_and(|index| exprs[*index] == *part)
     })
 }
 
 /// Whether a column can fail, and the source needs it neither for the watermark nor to fix a non-deterministic value.
-fn is_deferred(table: &CatalogTable, exprs: &[Expr], index: usize) -> bool {
+fn is_deferred(table: &CatalogTable, exprs: &[Expr], indexes: &HashMap<&str, usize>, index: usize) -> bool {
     let expr = &exprs[index];
     let name = table.schema.field(index).name();
     let makes_watermark = table.watermark.as_ref().is_some_and(|(time, watermark)| {
@@ -118,8 +125,8 @@ fn is_deferred(table: &CatalogTable, exprs: &[Expr], index: usize) -> bool {
     }
     // The source emits metadata that is an instant as local time, and the expression reads the instant.
     let is_emitted = |column: &&Column| {
-        let index = table.schema.index_of(&column.name);
-        index.is_ok_and(|index| matches!(exprs[index], Expr::Column(_)))
+        let index = indexes.get(column.name.as_str());
+        index.is_some_and(|index| matches!(exprs[*index], Expr::Column(_)))
     };
     !makes_watermark && expr.column_refs().iter().all(is_emitted)
 }
@@ -164,30 +171,13 @@ pub(crate) fn guards_a_column(exprs: &[Expr], input: &ColumnResolver<'_>, branch
 
 /// Collects the columns that an expression reads for every row.
 pub(super) fn unguarded_columns(expr: &Expr, input: &ColumnResolver<'_>, found: &mut BTreeSet<usize>) {
-    let _ = expr.apply(|part| {
-        let first = match part {
-            Expr::Case(case) => case.when_then_expr.first().map(|(when, _)| when.as_ref()),
-            Expr::BinaryExpr(both) if matches!(both.op, Operator::And | Operator::Or) => {
-                Some(both.left.as_ref())
-            }
-            Expr::ScalarFunction(call) if BoundFunction::of(part).and_then(logic::is_and).is_some() => {
-                call.args.first()
-            }
-            _ => None,
-        };
-        if let Some(first) = first {
-            unguarded_columns(first, input, found);
-            return Ok(TreeNodeRecursion::Jump);
-        }
-        found.extend(part.try_as_col().and_then(|column| input.index_of(column)));
-        Ok(TreeNodeRecursion::Continue)
-    });
+    for_each_unguarded_column(expr, &mut |column| found.extend(input.index_of(column)));
 }
 
 pub(super) fn part_count(expr: &Expr) -> usize {
     let mut count = 0;
-    let _ = expr.apply(|_| {
-        count += 1;
+    let _ = expr.apply(|part| {
+        count += 1 + Template::of(part).map_or(0, |(template, _)| part_count(&template.body));
         Ok(TreeNodeRecursion::Continue)
     });
     count

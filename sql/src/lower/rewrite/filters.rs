@@ -4,16 +4,21 @@
 //! - can move `b <> 0` behind `a / b > 1` inside an `OR`,
 //! - drops implied conditions, which changes the uids and the lineage that checkpoints store.
 //!
-//! So the conditions are simplified here, and DataFusion gets each one behind `NOT NOT`.
+//! So the conditions are simplified here, and DataFusion gets each one behind `NOT NOT`. It also copies the expression of a
+//! projection's column to each place where a condition reads it, so a filter that would repeat a large one is handled here.
 
+use crate::columns::ColumnResolver;
 use crate::error::DataFusionResult;
+use crate::plan::{self, ColumnDefinitions, pushdown};
 use datafusion_common::Column;
 use datafusion_common::tree_node::{Transformed, TreeNode};
 use datafusion_expr::utils::{conjunction, split_conjunction_owned};
-use datafusion_expr::{BinaryExpr, Expr, LogicalPlan, Operator};
+use datafusion_expr::{BinaryExpr, Expr, LogicalPlan, Operator, Projection};
 use datafusion_optimizer::push_down_filter::PushDownFilter;
 use datafusion_optimizer::simplify_expressions::simplify_predicates;
 use datafusion_optimizer::{OptimizerConfig, OptimizerRule};
+use holdfast_common::plan_rules::PlanRules;
+use holdfast_functions::typing;
 use std::collections::{BTreeMap, HashSet};
 use std::sync::Arc;
 
@@ -24,6 +29,7 @@ const PUSHED_DEPTH: usize = 2;
 pub(super) fn push_down(
     plan: LogicalPlan,
     config: &dyn OptimizerConfig,
+    rules: PlanRules,
 ) -> DataFusionResult<Transformed<LogicalPlan>> {
     let LogicalPlan::Filter(mut filter) = plan else {
         return Ok(Transformed::no(plan));
@@ -34,19 +40,82 @@ pub(super) fn push_down(
         predicate = simplified(merged(below.predicate.clone(), predicate))?;
         input = Arc::clone(&below.input);
     }
+    if let LogicalPlan::Projection(projection) = input.as_ref()
+        && let Some(pushed) = past_large_columns(&predicate, projection, rules)?
+    {
+        return Ok(pushed);
+    }
     filter.predicate = map_conditions(predicate, hide);
     filter.input = input;
     let pushed = PushDownFilter::new().rewrite(LogicalPlan::Filter(filter), config)?;
     pushed.map_data(|plan| revealed(plan, PUSHED_DEPTH))
 }
 
+/// Filters a projection without repeating its large expressions; `None` if the predicate repeats none.
+///
+/// The conditions that read such a column stay above, where they use its value. But if they may protect anything below, they go
+/// down too, and compute the value once more.
+fn past_large_columns(
+    predicate: &Expr,
+    projection: &Projection,
+    rules: PlanRules,
+) -> DataFusionResult<Option<Transformed<LogicalPlan>>> {
+    let columns = ColumnResolver::new(&projection.schema);
+    let definitions = ColumnDefinitions {
+        columns: &columns,
+        exprs: &projection.expr,
+    };
+    let repeated = definitions.repeated(predicate, rules);
+    if repeated.is_empty() {
+        return Ok(None);
+    }
+    let conditions = split_conjunction_owned(predicate.clone());
+    let (mut above, mut below): (Vec<Expr>, Vec<Expr>) = conditions.iter().cloned().partition(|condition| {
+        let mut read = condition
+            .column_refs()
+            .into_iter()
+            .filter_map(|column| columns.index_of(column));
+        read.any(|index| repeated.contains(&index))
+    });
+    if below.iter().chain(&projection.expr).any(typing::fallible) || needs_filters(&projection.input) {
+        (above, below) = (Vec::new(), conditions);
+    }
+    let is_pushed = !below.is_empty();
+    let mut projection = projection.clone();
+    if is_pushed {
+        let below = distinct(definitions.inline_conditions(below, rules)?);
+        projection.input = Arc::new(pushdown::filter_above(
+            Arc::unwrap_or_clone(projection.input),
+            below,
+        )?);
+    }
+    let filtered = pushdown::filter_above(LogicalPlan::Projection(projection), above)?;
+    Ok(Some(Transformed::new_transformed(filtered, is_pushed)))
+}
+
+/// Whether a plan has anything that a filter should precede: an expression that can fail, or an operator, which may store the
+/// rows or make calls for them.
+fn needs_filters(plan: &LogicalPlan) -> bool {
+    let needs = |node: &LogicalPlan| match node {
+        LogicalPlan::Projection(projection) => projection.expr.iter().any(typing::fallible),
+        LogicalPlan::Filter(filter) => typing::fallible(&filter.predicate),
+        LogicalPlan::Aggregate(_) => true,
+        other => plan::extension(other).is_some(),
+    };
+    plan.exists(|node| Ok(needs(node))).unwrap_or(true)
+}
+
 /// The conditions of both predicates in their order, each once.
-#[allow(clippy::mutable_key_type)]
 fn merged(first: Expr, second: Expr) -> Expr {
-    let mut seen = HashSet::new();
-    let mut conditions = split_conjunction_owned(first.and(second));
-    conditions.retain(|condition| seen.insert(condition.clone()));
+    let conditions = distinct(split_conjunction_owned(first.and(second)));
     conjunction(conditions).unwrap_or_else(|| datafusion_expr::lit(true))
+}
+
+#[allow(clippy::mutable_key_type)]
+fn distinct(mut conditions: Vec<Expr>) -> Vec<Expr> {
+    let mut seen = HashSet::new();
+    conditions.retain(|condition| seen.insert(condition.clone()));
+    conditions
 }
 
 /// The comparisons of a column with constants that can replace each other.

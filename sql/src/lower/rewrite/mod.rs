@@ -6,6 +6,7 @@ mod function_calls;
 mod non_deterministic;
 mod optimize;
 mod pass;
+mod projections;
 pub(super) mod sharing;
 mod simplify;
 pub(super) mod subquery_bounds;

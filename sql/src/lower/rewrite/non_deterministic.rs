@@ -3,7 +3,7 @@
 use super::function_calls::inline_below_non_deterministic;
 use crate::error::{self, DataFusionResult, Pos, Result};
 use crate::plan::nodes::non_deterministic::LogicalNonDeterministic;
-use crate::plan::{ExtensionNode, pushdown};
+use crate::plan::{ExtensionNode, pushdown, schemas};
 use datafusion_common::Column;
 use datafusion_common::tree_node::{Transformed, TreeNode};
 use datafusion_expr::logical_plan::{Filter, Projection};
@@ -60,7 +60,7 @@ fn separate_node(node: LogicalPlan, known: &mut Vec<Expr>) -> DataFusionResult<T
                 .columns()
                 .into_iter()
                 .filter(|column| read.contains(column));
-            let below = Projection::try_new(columns.map(Expr::Column).collect(), p.input)?;
+            let below = schemas::projection(columns.map(Expr::Column).collect(), p.input)?;
             let input = append_calls(LogicalPlan::Projection(below), &read, known)?;
             Projection::try_new_with_schema(exprs, input, p.schema)?
         }

@@ -2,6 +2,7 @@
 
 use super::filters;
 use super::pass::Pass;
+use super::projections::PruneColumns;
 use super::simplify::{Simplify, normalize_comparisons};
 use crate::columns::ColumnResolver;
 use crate::error::{self, DataFusionResult, Pos, Result};
@@ -14,11 +15,10 @@ use datafusion_common::tree_node::{Transformed, TreeNode};
 use datafusion_expr::logical_plan::Projection;
 use datafusion_expr::utils::split_conjunction_owned;
 use datafusion_expr::{Expr, LogicalPlan, LogicalPlanBuilder, TableScan};
-use datafusion_optimizer::optimize_projections::OptimizeProjections;
 use datafusion_optimizer::optimize_unions::OptimizeUnions;
 use datafusion_optimizer::{ApplyOrder, Optimizer, OptimizerConfig, OptimizerContext, OptimizerRule};
 use holdfast_common::plan_rules::PlanRules;
-use std::collections::BTreeSet;
+use std::collections::{BTreeSet, HashSet};
 use std::sync::Arc;
 
 /// Folds constants, pushes filters towards the sources, and drops unused columns.
@@ -29,11 +29,8 @@ pub(super) fn optimize(plan: LogicalPlan, pos: Pos, rules: PlanRules) -> Result<
     let passes: Vec<Arc<dyn OptimizerRule + Send + Sync>> = vec![
         Arc::new(Pass(Simplify)),
         Arc::new(Pass(OptimizeUnions::new())),
-        Arc::new(Pass(PushDown {
-            rewrites_joins: rules.join_rewrites,
-            bounds_ranks: rules.bounded_ranks,
-        })),
-        Arc::new(OptimizeProjections::new()),
+        Arc::new(Pass(PushDown { rules })),
+        Arc::new(PruneColumns(rules)),
     ];
     let context = OptimizerContext::new()
         .without_query_execution_start_time()
@@ -46,8 +43,7 @@ pub(super) fn optimize(plan: LogicalPlan, pos: Pos, rules: PlanRules) -> Result<
 /// DataFusion's rule for filters, together with the pushdown rules of extension nodes and the rewrites of joins.
 #[derive(Debug)]
 struct PushDown {
-    rewrites_joins: bool,
-    bounds_ranks: bool,
+    rules: PlanRules,
 }
 
 impl OptimizerRule for PushDown {
@@ -70,14 +66,14 @@ impl OptimizerRule for PushDown {
                 LogicalPlan::Filter(filter) if has_row_without_input(&filter.input) => {
                     Ok(Transformed::no(plan))
                 }
-                _ => filters::push_down(plan, config),
+                _ => filters::push_down(plan, config, self.rules),
             })?
             .transform_data(push_into_extension)?
-            .transform_data(|plan| match self.bounds_ranks {
+            .transform_data(|plan| match self.rules.bounded_ranks {
                 true => over::push_bound(plan),
                 false => Ok(Transformed::no(plan)),
             })?
-            .transform_data(|plan| match self.rewrites_joins {
+            .transform_data(|plan| match self.rules.join_rewrites {
                 true => join::rewrite(plan),
                 false => Ok(Transformed::no(plan)),
             })?
@@ -119,15 +115,16 @@ fn prune_added_columns(plan: LogicalPlan) -> DataFusionResult<Transformed<Logica
         LogicalPlan::Filter(filter) => (vec![filter.predicate.clone()], filter.input.as_ref()),
         other => (Vec::new(), other),
     };
-    let is_read = |name: &str| {
-        let mut read = projection
-            .expr
-            .iter()
-            .chain(&conditions)
-            .flat_map(Expr::column_refs);
-        read.any(|column| column.name == name)
+    let Some(node) = plan::extension(below) else {
+        return Ok(Transformed::no(plan));
     };
-    let pruned = plan::extension(below).map_or(Ok(None), |node| node.prune_added_columns(&is_read))?;
+    let read = projection
+        .expr
+        .iter()
+        .chain(&conditions)
+        .flat_map(Expr::column_refs);
+    let read: HashSet<&str> = read.map(|column| column.name.as_str()).collect();
+    let pruned = node.prune_added_columns(&|name| read.contains(name))?;
     let Some(pruned) = pruned else {
         return Ok(Transformed::no(plan));
     };
@@ -149,8 +146,8 @@ fn project_inputs(plan: LogicalPlan) -> DataFusionResult<Transformed<LogicalPlan
     })
 }
 
-/// The table and its columns, if a plan only picks and renames columns. The optimizer looks for each of them among all, again
-/// and again, which takes seconds where a table has thousands.
+/// The table and its columns, if a plan only picks and renames columns. Such a plan needs no optimizer, and loses its
+/// widening casts.
 fn picked(plan: &LogicalPlan) -> Option<(&TableScan, Vec<usize>)> {
     match plan {
         LogicalPlan::TableScan(scan) if scan.projection.is_none() && scan.filters.is_empty() => {

@@ -1,6 +1,7 @@
 //! Applies an optimizer rule to every node of a plan.
 
 use crate::error::DataFusionResult;
+use crate::plan::schemas;
 use datafusion_common::tree_node::{Transformed, TreeNode};
 use datafusion_expr::LogicalPlan;
 use datafusion_optimizer::{ApplyOrder, OptimizerConfig, OptimizerRule};
@@ -55,7 +56,7 @@ fn apply_to_inputs(
     })?;
     match extension {
         Some(extension) if !rewritten.transformed => Ok(Transformed::no(extension)),
-        _ if has_new_schema => rewritten.map_data(LogicalPlan::recompute_schema),
+        _ if has_new_schema => rewritten.map_data(schemas::recompute),
         _ => Ok(rewritten),
     }
 }

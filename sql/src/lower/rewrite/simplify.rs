@@ -9,9 +9,11 @@
 //! Two rewrites that DataFusion 56 has restricted are completed here: [`lower_case`] and [`expand_list`]. The uids and the
 //! lineage in checkpoints are digests of their results.
 
+use crate::columns::ColumnResolver;
 use crate::error::DataFusionResult;
 use crate::plan::may_be_null;
 use arrow::datatypes::DataType;
+use datafusion_common::config::ConfigOptions;
 use datafusion_common::tree_node::{Transformed, TreeNode, TreeNodeRecursion};
 use datafusion_common::{DFSchema, ScalarValue};
 use datafusion_expr::expr::Case;
@@ -22,6 +24,7 @@ use datafusion_expr::{BinaryExpr, Expr, ExprSchemable, LogicalPlan, Operator, bi
 use datafusion_optimizer::simplify_expressions::ExprSimplifier;
 use datafusion_optimizer::{ApplyOrder, OptimizerConfig, OptimizerRule};
 use holdfast_functions::{BoundFunction, internal};
+use std::collections::{BTreeSet, HashMap};
 use std::sync::Arc;
 
 /// The identity function after which the simplifier does not see a list.
@@ -49,16 +52,22 @@ impl OptimizerRule for Simplify {
     fn rewrite(
         &self,
         plan: LogicalPlan,
-        _config: &dyn OptimizerConfig,
+        config: &dyn OptimizerConfig,
     ) -> DataFusionResult<Transformed<LogicalPlan>> {
         let mut has_lists = false;
         plan.apply_expressions(|expr| {
             has_lists |= may_have_two_lists(expr);
             Ok(TreeNodeRecursion::Continue)
         })?;
-        let simplifier = Simplifier::new(merge_schema(&plan.inputs()));
+        let schema = merge_schema(&plan.inputs());
+        let columns = ColumnResolver::new(&schema);
+        let options = config.options();
         let names = NamePreserver::new(&plan);
         plan.map_expressions(|expr| {
+            if matches!(&expr, Expr::Column(_)) {
+                return Ok(Transformed::no(expr));
+            }
+            let simplifier = Simplifier::new(read_schema(&expr, &columns), &options);
             let name = names.save(&expr);
             if !has_lists {
                 let simplified = simplifier.rewrite(expr)?;
@@ -71,6 +80,20 @@ impl OptimizerRule for Simplify {
     }
 }
 
+/// The columns with a name that an expression reads. DataFusion searches its whole schema for each.
+fn read_schema(expr: &Expr, columns: &ColumnResolver<'_>) -> DFSchema {
+    let named = expr
+        .column_refs()
+        .into_iter()
+        .flat_map(|column| columns.named(&column.name));
+    let fields = BTreeSet::from_iter(named).into_iter().map(|index| {
+        let (table, field) = columns.schema().qualified_field(*index);
+        (table.cloned(), Arc::clone(field))
+    });
+    // The inputs of a node may have names that one schema cannot.
+    DFSchema::new_with_metadata(fields.collect(), HashMap::new()).unwrap_or_else(|_| columns.schema().clone())
+}
+
 /// DataFusion's simplifier, with [`lower_case`] and [`expand_list`].
 struct Simplifier {
     schema: Arc<DFSchema>,
@@ -78,9 +101,10 @@ struct Simplifier {
 }
 
 impl Simplifier {
-    fn new(schema: DFSchema) -> Self {
+    fn new(schema: DFSchema, options: &Arc<ConfigOptions>) -> Self {
         let schema = Arc::new(schema);
         let context = SimplifyContext::builder().with_schema(Arc::clone(&schema));
+        let context = context.with_config_options(Arc::clone(options));
         let inner = ExprSimplifier::new(context.build());
         Self { schema, inner }
     }

@@ -2,6 +2,7 @@
 //! job that reads them, also if it is set after them.
 
 use crate::error::{self, Pos, Result};
+use crate::plan::Template;
 use arrow::datatypes::DataType;
 use datafusion_common::ScalarValue;
 use datafusion_common::tree_node::{Transformed, TreeNode};
@@ -26,6 +27,9 @@ pub(crate) fn expr(expr: &Expr, zone: Zone, pos: Pos) -> Result<Expr> {
 
 fn moved(expr: Expr, zone: Zone) -> datafusion_common::Result<Transformed<Expr>> {
     expr.transform_up(|e| {
+        if Template::of(&e).is_some() {
+            return Template::map_body(e, |body, _| moved(body, zone));
+        }
         Ok(match (BoundFunction::of(&e).cloned(), e) {
             (Some(function), Expr::ScalarFunction(call)) => {
                 Transformed::yes(function.zone(zone).call(call.args))

@@ -7,7 +7,7 @@ use crate::plan::{
 };
 use arrow::datatypes::FieldRef;
 use datafusion_common::tree_node::{Transformed, TreeNode};
-use datafusion_common::{DFSchema, DataFusionError, TableReference};
+use datafusion_common::{DFSchema, DataFusionError, ExprSchema, TableReference};
 use datafusion_expr::{BinaryExpr, Expr, ExprSchemable, LogicalPlan, Operator, Projection};
 use std::sync::Arc;
 
@@ -22,7 +22,7 @@ pub(crate) fn projection(exprs: Vec<Expr>, input: LogicalPlan) -> Result<Logical
             let field = input.schema().field(index).as_ref().clone();
             Ok((alias.relation.clone(), Arc::new(field.with_name(&alias.name))))
         }
-        _ => projected_field(expr, input.schema()),
+        _ => projected_field(expr, &columns),
     };
     let fields = exprs.iter().map(field).collect::<Result<Vec<_>, _>>()?;
     let schema = DFSchema::new_with_metadata(fields, arrow::datatypes::Metadata::default())?;
@@ -31,7 +31,7 @@ pub(crate) fn projection(exprs: Vec<Expr>, input: LogicalPlan) -> Result<Logical
 
 fn projected_field(
     expr: &Expr,
-    input: &DFSchema,
+    input: &dyn ExprSchema,
 ) -> Result<(Option<TableReference>, FieldRef), DataFusionError> {
     let (relation, mut field) = expr.to_field(input)?;
     if !field.is_nullable() && has_nullable_distinct_test(expr, input)? {
@@ -41,12 +41,12 @@ fn projected_field(
 }
 
 /// Whether the planner treats an expression as nullable. That decides operators and lineage, which checkpoints store.
-pub(crate) fn may_be_null(expr: &Expr, input: &DFSchema) -> Result<bool, DataFusionError> {
+pub(crate) fn may_be_null(expr: &Expr, input: &dyn ExprSchema) -> Result<bool, DataFusionError> {
     Ok(expr.nullable(input)? || has_nullable_distinct_test(expr, input)?)
 }
 
 /// Whether an expression has an `IS [NOT] DISTINCT FROM`, and is nullable if that counts as `=`, as it does in release 0.5.0.
-fn has_nullable_distinct_test(expr: &Expr, input: &DFSchema) -> Result<bool, DataFusionError> {
+fn has_nullable_distinct_test(expr: &Expr, input: &dyn ExprSchema) -> Result<bool, DataFusionError> {
     let compared = expr.clone().transform_up(|part| {
         Ok(match part {
             Expr::BinaryExpr(BinaryExpr {

@@ -5,18 +5,21 @@
 
 use crate::error::DataFusionResult;
 use crate::plan::nodes::function_call::LogicalFunctionCall;
-use crate::plan::{ExtensionNode, UdfCallSite, has_udf_call, pushdown};
+use crate::plan::{ExtensionNode, Template, UdfCallSite, has_udf_call, pushdown};
 use arrow::datatypes::Field;
-use datafusion_common::Column;
-use datafusion_common::tree_node::{Transformed, TreeNode};
+use datafusion_common::tree_node::{Transformed, TreeNode, TreeNodeRecursion};
+use datafusion_common::{Column, DataFusionError};
 use datafusion_expr::utils::{conjunction, disjunction};
 use datafusion_expr::{Case, Expr, LogicalPlan, Operator, lit};
-use holdfast_common::limits::SQL_DEPTH_MAX;
+use holdfast_common::limits::{SQL_DEPTH_MAX, SQL_FUNCTION_CALLS_MAX};
 use holdfast_functions::BoundFunction;
 use holdfast_functions::operators::logic;
 use std::cell::RefCell;
 use std::mem::take;
 use std::sync::Arc;
+
+/// The templates that are expanded to find the guards of one node's calls. Nested ones are expanded once for each copy.
+const EXPANSIONS_MAX: usize = 8 * SQL_FUNCTION_CALLS_MAX;
 
 /// The calls of a job so far. Their numbers name their columns, so that only the operators of equal calls are shared.
 #[derive(Default)]
@@ -50,6 +53,7 @@ pub(super) struct CallExtractor<'a> {
     /// Distinguishes its columns from those on the other side of a join.
     pub suffix: &'static str,
     evaluations: Vec<CallEvaluation>,
+    expansions: usize,
 }
 
 fn all_of(conditions: Vec<Expr>) -> Option<Expr> {
@@ -79,6 +83,7 @@ impl<'a> CallExtractor<'a> {
             numbers,
             suffix: "",
             evaluations: Vec::new(),
+            expansions: 0,
         }
     }
 
@@ -103,10 +108,50 @@ impl<'a> CallExtractor<'a> {
         if let (Some(site), Expr::ScalarFunction(call)) = (UdfCallSite::of(&expr), &expr) {
             return self.value(&expr, site, &call.args, guard);
         }
+        if let Some((template, arguments)) = Template::of(&expr) {
+            self.add_calls_of(template, arguments, guard)?;
+            return self.with_results(expr);
+        }
         match expr {
             Expr::Case(case) if case.expr.is_none() => self.replace_in_case(case, guard).map(Expr::Case),
             other => self.replace_in_operands(other, guard),
         }
+    }
+
+    /// Adds the calls in a template's arguments, for the rows for which its body reads them.
+    fn add_calls_of(
+        &mut self,
+        template: &Template,
+        arguments: &[Expr],
+        guard: &[Expr],
+    ) -> DataFusionResult<()> {
+        let mut arguments = arguments.to_vec();
+        for index in template.unguarded_arguments(arguments.len()) {
+            arguments[index] = self.replace(take(&mut arguments[index]), guard)?;
+        }
+        if !arguments.iter().any(has_udf_call) {
+            return Ok(());
+        }
+        self.expansions += 1;
+        if self.expansions > EXPANSIONS_MAX {
+            let text = "the calls of user-defined functions are nested in too many conditional expressions: compute the inner \
+                        ones in a view";
+            return Err(DataFusionError::Plan(text.to_owned()));
+        }
+        self.replace(template.expanded(&arguments)?, guard).map(drop)
+    }
+
+    /// Replaces calls that have been added by their results.
+    fn with_results(&self, expr: Expr) -> DataFusionResult<Expr> {
+        let replaced = expr.transform_down(|part| {
+            let evaluations = self.evaluations.iter().filter(|known| known.call == part);
+            let mut columns: Vec<Expr> = evaluations.map(|known| known.column.clone()).collect();
+            Ok(match columns.pop() {
+                Some(last) => Transformed::new(computed_value(&columns, last), true, TreeNodeRecursion::Jump),
+                None => Transformed::no(part),
+            })
+        });
+        Ok(replaced?.data)
     }
 
     fn replace_in_case(&mut self, mut case: Case, guard: &[Expr]) -> DataFusionResult<Case> {
