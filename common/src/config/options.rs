@@ -382,7 +382,7 @@ pub static ALIASES: [(&str, &OptionInfo); 2] = [
 ];
 
 /// The keys whose values are lists with commas. Other lists have semicolons, as in Flink.
-static COMMA_SEPARATED: [&ConfigOption<String>; 14] = [
+static COMMA_SEPARATED: [&ConfigOption<String>; 15] = [
     &KERBEROS_CONTEXTS,
     &LOOPBACK_ALLOWED_USERS,
     &PERSISTENT_CATALOGS,
