@@ -71,7 +71,7 @@ pub struct TableState {
     /// No key is due before this time, so earlier timers in the runs are stale. Absent if no key has a timer.
     #[prost(int64, optional, tag = "3")]
     pub timers_from_ms: ::core::option::Option<i64>,
-    /// Of a table of blobs: what blobs there are, in the operator's own form.
+    /// Of a table of blobs: what blobs there are, in the operator's own form. Of a table with a row log: its summary.
     #[prost(bytes = "bytes", tag = "40")]
     pub directory: ::prost::bytes::Bytes,
     /// The runs continue those of every complete checkpoint from this one on, so a standby at any of them needs only the later

@@ -150,6 +150,9 @@ pub fn build(deployment: &Deployment, env: &BuildEnvironment) -> Result<BuiltTas
     };
     builder.backend.spill_stores = env.spill_stores.clone().or(builder.backend.spill_stores);
     builder.backend.chunk_sizes = env.chunk_sizes;
+    if deployment.feature_level < holdfast_common::features::ROW_LOG {
+        builder.backend.chunk_sizes.logged_row_bytes_min = usize::MAX;
+    }
     builder.make_cells();
     let mut tasks = Vec::new();
     for vertex in &deployment.graph.vertices {

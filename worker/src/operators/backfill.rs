@@ -33,10 +33,11 @@ pub enum BackfillPass {
     Rewind,
 }
 
-/// A key in a pass.
+/// A key in a pass. Its values have all their rows inline.
 pub struct ScannedKey<'a, V> {
     pub pass: BackfillPass,
     pub key: &'a [u8],
+    pub key_group: u32,
     /// As it was restored, or as the later state has it.
     pub stored: &'a V,
     /// As it is now.
@@ -96,14 +97,17 @@ impl<V: StateValue> PassStep<V> {
         };
         for (row, stored) in self.values.iter().enumerate() {
             if pass == BackfillPass::Clear {
-                *table.get_mut(slots[row]) = V::default();
+                table.take(slots[row]);
                 continue;
             }
+            let key_group = table.group_of(self.keys.hashes[row]);
+            let current = slots.get(row).map(|slot| table.get_inlined(*slot)).transpose()?;
             visit(ScannedKey {
                 pass,
                 key: self.keys.key(row),
+                key_group,
                 stored,
-                current: slots.get(row).map_or(stored, |slot| table.get(*slot)),
+                current: current.as_deref().unwrap_or(stored),
             })?;
         }
         table.end_batch()

@@ -106,6 +106,7 @@ impl BlobTable {
             ttl_from_ms: None,
             formerly_expired_ms: i64::MIN,
             due_of: |_| Ok(None),
+            logs_rows: false,
         };
         Ok(Self {
             encoded: EncodedTable::new(kind, backend)?,

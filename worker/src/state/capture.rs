@@ -1,11 +1,13 @@
 //! The snapshot of a state table at a barrier. It shares the table's segments, and is read on a thread for blocking work.
 
 use super::bytes::StateWriter;
+use super::row_log::page::{LogPage, visit_with_pages};
 use super::runs::DueOf;
 use super::runs::listing::{RunListing, RunListings};
 use super::store::FrozenStore;
 use super::store::layers::Layers;
 use super::store::record::{MergedRecords, RecordIter, StateRecord};
+use super::store::segment::Segment;
 use super::{StateError, WriteChunk};
 use holdfast_common::CheckpointId;
 use holdfast_proto::snapshot::{KeyGroupState, TableState};
@@ -68,11 +70,10 @@ impl TableCapture {
             clock_ms: self.clock_ms,
             timers_from_ms: self.timers_from_ms,
             continues_from: Some(self.listings.continues_from(self.checkpoint).0),
-            directory: self
-                .own
-                .iter()
-                .flat_map(|own| own.directory.iter().copied())
-                .collect(),
+            directory: match &self.own {
+                Some(own) => own.directory.clone().into(),
+                None => self.store.rows.summary.encode().into(),
+            },
         }
     }
 
@@ -96,16 +97,18 @@ impl TableCapture {
             .own
             .as_ref()
             .is_some_and(|own| own.compacted.contains(&group));
-        is_compacted || self.layers(group).must_be_rewritten()
+        is_compacted || self.store.rows.is_compacted(group) || self.layers(group).must_be_rewritten()
     }
 
     pub(super) fn has_changes(&self, group: u32) -> bool {
-        !self.layers(group).changes().is_empty() || !self.layers(group).spilled.is_empty()
+        let layers = self.layers(group);
+        !layers.changes().is_empty() || !layers.spilled.is_empty() || self.store.rows.has_new_pages(group)
     }
 
     /// Frees a key group's segments, which the table may have merged meanwhile.
     pub(super) fn release(&mut self, group: u32) {
         self.store.layers[(group - self.store.first_group) as usize] = Layers::default();
+        self.store.rows.release(group);
     }
 
     /// The checkpoint names these runs.
@@ -124,20 +127,62 @@ impl TableCapture {
             .chain(layers.changes().iter().map(|segment| segment.data()));
         let (expired_ms, may_outlive) = (self.expired_ms, self.store.may_outlive);
         let mut changes = MergedRecords::new(inputs);
-        changes.try_for_each(|record| match record.is_expired(expired_ms) {
-            false => visit(&record),
-            true if may_outlive => visit(&record.tombstone()),
-            true => Ok(()),
+        let pages = self.store.rows.new_pages(group);
+        visit_with_pages(&pages, (group, self.groups), visit, |visit| {
+            changes.try_for_each(|record| match record.is_expired(expired_ms) {
+                false => visit(&record),
+                true if may_outlive => visit(&record.tombstone()),
+                true => Ok(()),
+            })
         })
     }
 
-    /// Visits the values of a key group.
+    /// What the restored checkpoint has of a key group that is not loaded yet.
+    fn read_stored(&self, group: u32) -> Result<Option<Segment>, StateError> {
+        match self
+            .store
+            .stored
+            .as_ref()
+            .filter(|_| self.layers(group).is_in_storage)
+        {
+            Some(runs) => Ok(runs.read_groups(&[group], |_| true)?.pop()),
+            None => Ok(None),
+        }
+    }
+
+    fn pages(&self, group: u32, stored: Option<&Segment>) -> Vec<LogPage> {
+        self.store
+            .rows
+            .pages(group, stored.map_or(&[], |stored| &stored.pages))
+    }
+
+    /// Visits the values and the pages of a key group.
     pub(super) fn visit_state(&mut self, group: u32, visit: VisitRecord<'_>) -> Result<(), StateError> {
+        let stored = self.read_stored(group)?;
+        let pages = self.pages(group, stored.as_ref());
+        visit_with_pages(&pages, (group, self.groups), visit, |visit| {
+            self.visit_records(group, stored.as_ref(), visit)
+        })
+    }
+
+    /// Visits the values of a key group, and returns its pages.
+    pub(super) fn visit_values(
+        &mut self,
+        group: u32,
+        visit: VisitRecord<'_>,
+    ) -> Result<Vec<LogPage>, StateError> {
+        let stored = self.read_stored(group)?;
+        self.visit_records(group, stored.as_ref(), visit)?;
+        Ok(self.pages(group, stored.as_ref()))
+    }
+
+    fn visit_records(
+        &mut self,
+        group: u32,
+        stored: Option<&Segment>,
+        visit: VisitRecord<'_>,
+    ) -> Result<(), StateError> {
         let layers = self.layers(group).clone();
-        let stored = match self.store.stored.as_ref().filter(|_| layers.is_in_storage) {
-            Some(runs) => runs.read_groups(&[group], |_| true)?,
-            None => Vec::new(),
-        };
         let expired_ms = self.expired_ms;
         let mut visit_live =
             |record: &StateRecord<'_>| match record.is_tombstone() || record.is_expired(expired_ms) {
@@ -145,13 +190,13 @@ impl TableCapture {
                 false => visit(record),
             };
         if let [only] = layers.all()
-            && stored.is_empty()
+            && stored.is_none()
             && !layers.is_spilled
         {
             return RecordIter(only.data()).try_for_each(|record| visit_live(&record));
         }
         let in_memory = layers.all().iter().map(|segment| segment.data());
-        let inputs = stored.iter().map(|segment| segment.data()).chain(in_memory);
+        let inputs = stored.into_iter().map(Segment::data).chain(in_memory);
         let mut others = MergedRecords::new(inputs).peekable();
         // The spill store's records are newer than the stored ones and older than the segments. They are never in memory
         // together.

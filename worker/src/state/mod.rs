@@ -11,6 +11,7 @@ mod error;
 pub mod layouts;
 mod restore;
 pub mod retained;
+pub mod row_log;
 pub mod runs;
 pub mod spill;
 pub mod splits;
@@ -86,7 +87,7 @@ pub struct StateBackend {
     pub is_incremental: bool,
     /// State up to this size is stored in a checkpoint's part.
     pub inline_bytes_max: usize,
-    /// Which values are stored in chunks or in pieces.
+    /// Which values are stored in chunks or in pieces, and which rows in the row log.
     pub chunk_sizes: ChunkSizes,
     pub owner: StateOwner,
     /// What updates have changed about the operator's values, the one of `edit` included.

@@ -6,6 +6,7 @@ use super::capture::STATE_CHUNK_VERSION;
 use super::crash_points;
 use super::encoded::EncodedTable;
 use super::retained::{RetainedState, free_in_background};
+use super::row_log::RowLogSummary;
 use super::runs::listing::{RunListings, groups_of, size_of_run};
 use super::runs::loader::{SMALL_STATE_BYTES, StateLoader};
 use super::runs::read::RunSet;
@@ -32,6 +33,8 @@ pub(super) struct TableKind {
     /// What was last changed at this time or before has expired under an earlier TTL.
     pub formerly_expired_ms: i64,
     pub due_of: DueOf,
+    /// Whether it has a row log, whose summary is then its directory in a checkpoint.
+    pub logs_rows: bool,
 }
 
 impl TableKind {
@@ -75,6 +78,15 @@ pub(super) fn restore(table: &mut EncodedTable, state: RestoredState<'_>) -> Res
         .map(|table| table.clock_ms)
         .fold(least_clock_ms, i64::max);
     let timers_from_ms = tables().filter_map(|table| table.timers_from_ms).min();
+    let mut row_log = RowLogSummary::default();
+    if kind.logs_rows {
+        for table in tables() {
+            row_log = row_log.union(RowLogSummary::decode(&table.directory)?);
+        }
+        if state.stored.is_none() || !backend.edit.former_ttl_ms.is_empty() {
+            row_log = row_log.union(RowLogSummary::UNKNOWN_GARBAGE);
+        }
+    }
     let retained = backend.retained.as_ref();
     if let Some(kept) = retained.and_then(|retained| retained.take(&backend.owner, state.checkpoint)) {
         // Small state is in the part, which has been read already.
@@ -88,6 +100,9 @@ pub(super) fn restore(table: &mut EncodedTable, state: RestoredState<'_>) -> Res
         } {
             Ok(kept) => {
                 *store = kept;
+                if !backend.edit.former_ttl_ms.is_empty() {
+                    store.rows.restored(row_log);
+                }
                 *store.listings.lock() =
                     RunListings::restored(state.stored.map(|stored| stored.runs).unwrap_or_default());
                 crash_points::pass(points::STATE_ROLLBACK_AFTER, kind.name)?;
@@ -100,6 +115,7 @@ pub(super) fn restore(table: &mut EncodedTable, state: RestoredState<'_>) -> Res
         }
     }
     let promoted = promote_standby(store, backend, &state)?;
+    store.rows.restored(row_log);
     let lost = usize::from(inject::bug(bugs::STATE_LOST_ON_RESTORE));
     for chunk in state.keyed.skip(lost) {
         let chunk = chunk?;

@@ -21,8 +21,10 @@ impl Join {
         let mut picks = OutputIndices::default();
         while probe.row < probe.slots.len() {
             let row = probe.row;
-            let unfinished = probe.change.take();
-            let mut change = unfinished.unwrap_or_else(|| self.begin(probe, row, &mut picks));
+            let mut change = match probe.change.take() {
+                Some(unfinished) => unfinished,
+                None => self.begin(probe, row, &mut picks)?,
+            };
             if probe.has_key(row) {
                 change.new_pairs = self.table.get(probe.slots[row]).sides[1 - probe.side].len();
             }
@@ -35,7 +37,7 @@ impl Join {
         }
         let columns: Vec<ArrayRef> = match probe.side {
             LEFT => pick(probe.rows.batch.columns(), picks.rows.into())?,
-            _ => self.decoders[LEFT].finish()?,
+            _ => self.decoders[LEFT].finish(&mut self.table)?,
         };
         self.emitted([columns, Vec::new()], picks.kinds)
     }
@@ -53,6 +55,7 @@ impl Join {
         if adds == retracts || !probe.has_key(probe.row) {
             return Ok(true);
         }
+        let group = self.table.key_group(probe.slots[probe.row]);
         let sides = &mut self.table.get_mut(probe.slots[probe.row]).sides;
         // The changed row itself is not in the state now.
         if sides[RIGHT].len() > 0 {
@@ -68,7 +71,7 @@ impl Join {
             }
             // A row that counts an expired partner stays as it is.
             if kept.pairs == u32::from(!adds) {
-                decoder.push(kept.row)?;
+                decoder.push(group, kept.row)?;
                 kinds.push(kind);
             }
             offsets.push(kept.offset);

@@ -59,7 +59,7 @@ fn join_rows(table: CheckpointTable<'_, '_>) -> Result<StoredRows, StateError> {
                 .iter()
                 .filter(|stored| stored.time_ms > expired_ms[side])
             {
-                decoders[side].push(stored.row)?;
+                decoders[side].push(stored.row.inlined()?)?;
                 decoders[1 - side].push_nulls();
                 sides.push(name);
             }

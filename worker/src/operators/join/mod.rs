@@ -35,8 +35,8 @@ use super::{
     Collector, END_WATERMARK, FailedRows, NO_WATERMARK, Operator, OperatorError, RuntimeProperties, batch_of,
 };
 use crate::keys::canonical::KeyBatch;
-use crate::keys::row::RowDecoder;
 use crate::operators::processing_time::ProcessingTime;
+use crate::state::row_log::RowGatherer;
 use crate::state::table::{EntryIndex, StateTable};
 use crate::state::{KeyedState, StateBackend};
 use arrow::array::{ArrayRef, BooleanArray};
@@ -65,7 +65,7 @@ pub struct Join {
     ttl_from_ms: Option<i64>,
     keys: KeyBatch,
     /// For each side's kept rows.
-    decoders: [RowDecoder; 2],
+    decoders: [RowGatherer; 2],
     /// A batch whose pairs did not fit one step.
     probe: Option<ProbeBatch>,
     /// The watermark, or processing time in a join that goes by it.
@@ -134,8 +134,8 @@ impl Join {
             ttl_from_ms: backend.history.ttl_from_ms,
             keys: KeyBatch::default(),
             decoders: [
-                RowDecoder::new(inputs[LEFT].fields())?,
-                RowDecoder::new(inputs[RIGHT].fields())?,
+                RowGatherer::new(inputs[LEFT].fields())?,
+                RowGatherer::new(inputs[RIGHT].fields())?,
             ],
             probe: None,
             time_ms: NO_WATERMARK,
@@ -201,7 +201,8 @@ impl Join {
                     .at(0)
                     .is_some_and(|oldest| oldest.time_ms <= expired_ms)
                 {
-                    self.table.get_mut(*slot).sides[side].forget_until(expired_ms, |_| true);
+                    let (rows, mut log) = self.table.get_with_rows(*slot);
+                    rows.sides[side].forget_until(expired_ms, &mut log, |_| true);
                 }
             }
         }
@@ -226,7 +227,8 @@ impl Join {
         let kept_ms = [LEFT, RIGHT].map(|side| self.kept_ms(side).unwrap_or_default());
         let is_interval = matches!(self.spec.time, Some(JoinTime::Interval { .. }));
         for slot in self.table.load_due(self.time_ms)? {
-            let (rows, mut next_ms) = (self.table.get_mut(slot), [None; 2]);
+            let (rows, mut log) = self.table.get_with_rows(slot);
+            let (group, mut next_ms) = (log.key_group(), [None; 2]);
             for side in [LEFT, RIGHT] {
                 let is_outer = OuterEmission::of(self.spec.kind, side) == OuterEmission::Unpaired;
                 let last_ms = match self.time_ms {
@@ -237,13 +239,13 @@ impl Join {
                     rows.sides[side].index_times();
                 }
                 let mut decoded = Ok(());
-                let earliest_ms = rows.sides[side].forget_until(last_ms, |kept| {
+                let earliest_ms = rows.sides[side].forget_until(last_ms, &mut log, |kept| {
                     // Once the batch is full, the rest stays due.
                     if is_outer && self.decoders[side].is_full() {
                         return false;
                     }
                     if is_outer && kept.pairs == 0 && decoded.is_ok() {
-                        decoded = self.decoders[side].push(kept.row);
+                        decoded = self.decoders[side].push(group, kept.row);
                         self.decoders[1 - side].push_nulls();
                     }
                     true
@@ -255,7 +257,10 @@ impl Join {
         }
         self.table.end_batch()?;
         let kinds = vec![RowKind::Insert; self.decoders[LEFT].rows()];
-        let columns = [self.decoders[LEFT].finish()?, self.decoders[RIGHT].finish()?];
+        let columns = [
+            self.decoders[LEFT].finish(&mut self.table)?,
+            self.decoders[RIGHT].finish(&mut self.table)?,
+        ];
         self.emitted(columns, kinds)
     }
 }
@@ -286,7 +291,9 @@ impl Operator for Join {
             self.table.load_ahead(&self.keys, rows.len(), &mut slots)?;
             self.forget_expired(&slots);
         }
-        self.probe = Some(ProbeBatch::new(&self.spec, side, rows, slots, times_ms)?);
+        let mut probe = ProbeBatch::new(&self.spec, side, rows, slots, times_ms)?;
+        self.fetch_retracted(&mut probe)?;
+        self.probe = Some(probe);
         self.drain(out)
     }
 

@@ -73,14 +73,14 @@ impl Join {
                 }
             }
             let mut stopped_at = None;
-            let decoder = &mut self.decoders[other];
+            let (decoder, group) = (&mut self.decoders[other], self.table.key_group(slot));
             self.table.get(slot).sides[other].scan(times_ms, probe.cursor, |kept| {
                 if decoder.is_full() || found.rows.len() >= probe.pairs_max {
                     stopped_at = Some(kept.cursor());
                     return Ok(false);
                 }
                 for row in row..row + width {
-                    decoder.push(kept.row)?;
+                    decoder.push(group, kept.row)?;
                     found.rows.push(row as u32);
                     found.offsets.push(kept.offset);
                 }
@@ -104,7 +104,7 @@ impl Join {
         let found = self.candidates(probe)?;
         #[cfg(test)]
         super::tests::LARGEST_STEP.set(super::tests::LARGEST_STEP.get().max(found.rows.len()));
-        let theirs = self.decoders[1 - side].finish()?;
+        let theirs = self.decoders[1 - side].finish(&mut self.table)?;
         let pairs = || -> Result<RecordBatch, OperatorError> {
             let mine = pick(probe.rows.batch.columns(), found.rows.clone().into())?;
             let columns = in_order(side, mine, theirs.clone()).concat();
@@ -134,8 +134,10 @@ impl Join {
         };
         let (mut picks, mut candidate) = (OutputIndices::default(), 0);
         while row < probe.slots.len().min(probe.row + 1) {
-            let unfinished = probe.change.take();
-            let mut change = unfinished.unwrap_or_else(|| self.begin(probe, row, &mut picks));
+            let mut change = match probe.change.take() {
+                Some(unfinished) => unfinished,
+                None => self.begin(probe, row, &mut picks)?,
+            };
             let width = probe.width(row);
             let retracts = change
                 .old
@@ -193,9 +195,10 @@ impl Join {
         let counts = adds != was_counted && (alone != OuterEmission::Never || is_checked);
         let turns = counts && {
             let is_done = self.ends_with_first_pair(other);
-            let theirs = &mut self.table.get_mut(probe.slots[row]).sides[other];
+            let (kept, mut log) = self.table.get_with_rows(probe.slots[row]);
+            let theirs = &mut kept.sides[other];
             if is_done {
-                theirs.discard(partner.offset) == Some(0)
+                theirs.discard(partner.offset, &mut log) == Some(0)
             } else {
                 theirs.count(partner.offset, adds)
             }

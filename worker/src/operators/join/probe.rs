@@ -9,12 +9,18 @@ use super::{Join, LEFT, OuterEmission};
 use crate::keys::column::PhysicalColumn;
 use crate::keys::row::RowEncoder;
 use crate::operators::{OperatorError, fan_out};
+use crate::state::StateError;
+use crate::state::row_log::{StateRow, row_hash};
 use crate::state::table::EntryIndex;
 use arrow::array::{Array, ArrayRef, UInt32Array};
 use arrow::buffer::NullBuffer;
 use arrow::compute::take;
 use holdfast_dataflow::operator::{JoinSpec, JoinTime};
 use holdfast_dataflow::rows::{RowBatch, RowKind};
+use std::collections::BTreeSet;
+
+/// Rows with a shorter TTL would mostly be garbage before a checkpoint has them.
+const LONG_TTL_MS: i64 = 60_000;
 
 /// One input batch and the progress of its probe. The other side's rows stay where they are until it has ended.
 pub struct ProbeBatch {
@@ -35,6 +41,8 @@ pub struct ProbeBatch {
     pub cursor: ScanCursor,
     /// The change that a step has left unfinished.
     pub change: Option<ProbeChange>,
+    /// Its rows are likely to stay, so wide ones go to the row log at once, and not when their key is next stored.
+    logs_rows: bool,
     scratch: Vec<u8>,
 }
 
@@ -130,8 +138,12 @@ impl ProbeBatch {
                 .map(|key| PhysicalColumn::new(rows.batch.column(*key)));
             columns.collect::<Result<_, _>>()
         });
+        let own = &spec.sides[side];
+        let retracts = rows.kinds.is_some() || own.checks_null_keys || forwarded.is_some();
+        let expires_soon = spec.time.is_some() || own.ttl_ms.is_some_and(|ttl_ms| ttl_ms < LONG_TTL_MS);
         Ok(Self {
             side,
+            logs_rows: !retracts && !expires_soon,
             pairs_max: fan_out::rows_max(rows.batch.columns()),
             encoder: RowEncoder::new(rows.batch.columns())?,
             sink_key: sink_key.transpose()?,
@@ -190,6 +202,23 @@ impl OuterEmission {
 }
 
 impl Join {
+    /// A retraction compares its row with the logged one. During a lazy restore, those of a batch are fetched together.
+    pub(super) fn fetch_retracted(&mut self, probe: &mut ProbeBatch) -> Result<(), StateError> {
+        if probe.rows.kinds.is_none() || !self.table.is_loading() {
+            return Ok(());
+        }
+        self.table
+            .load_ahead(&self.keys, probe.rows.len(), &mut probe.slots)?;
+        let (mut slots, mut hashes) = (Vec::new(), BTreeSet::new());
+        for row in 0..probe.rows.len() {
+            if !probe.rows.kind(row).is_accumulate() {
+                slots.push(probe.slots[row]);
+                hashes.insert(row_hash(probe.encoded(row)));
+            }
+        }
+        self.table.fetch_rows(&slots, |row| hashes.contains(&row.hash))
+    }
+
     /// Begins the change at `row`: takes its old row out of the state, and retracts what that row had emitted by itself.
     #[inline]
     pub(super) fn begin(
@@ -197,10 +226,10 @@ impl Join {
         probe: &mut ProbeBatch,
         row: usize,
         picks: &mut OutputIndices,
-    ) -> ProbeChange {
+    ) -> Result<ProbeChange, StateError> {
         let adds = probe.rows.kind(row).is_accumulate();
-        ProbeChange {
-            old: (!adds).then(|| self.take_out(probe, row, picks)),
+        Ok(ProbeChange {
+            old: (!adds).then(|| self.take_out(probe, row, picks)).transpose()?,
             new: if adds {
                 Some(row)
             } else {
@@ -208,14 +237,20 @@ impl Join {
             },
             old_pairs: 0,
             new_pairs: 0,
-        }
+        })
     }
 
-    fn take_out(&mut self, probe: &mut ProbeBatch, row: usize, picks: &mut OutputIndices) -> RetractedRow {
+    fn take_out(
+        &mut self,
+        probe: &mut ProbeBatch,
+        row: usize,
+        picks: &mut OutputIndices,
+    ) -> Result<RetractedRow, StateError> {
         let (side, slot) = (probe.side, probe.slots[row]);
         // A row that is not kept has no pairs, and passes the join as it would a filter.
         let stored_pairs = if probe.has_key(row) || self.keeps_null_keys(side) {
-            self.table.get_mut(slot).sides[side].remove(probe.encoded(row))
+            let (kept, mut log) = self.table.get_with_rows(slot);
+            kept.sides[side].remove(probe.encoded(row), &mut log)?
         } else {
             Some(0)
         };
@@ -224,12 +259,12 @@ impl Join {
         if is_emitted_alone {
             picks.push(Some(row), None, RowKind::Delete);
         }
-        RetractedRow {
+        Ok(RetractedRow {
             row,
             stored_pairs,
             is_forwarded: probe.deletes_sink_key(row),
             is_emitted_alone,
-        }
+        })
     }
 
     /// Ends a change that has met all rows of the other side, and keeps its new row.
@@ -267,8 +302,14 @@ impl Join {
     pub(super) fn keep(&mut self, probe: &mut ProbeBatch, row: usize, pairs: u32) {
         let side = probe.side;
         let (time_ms, kept_ms) = (probe.times_ms[row], self.kept_ms(side));
-        let kept = self.table.get_mut(probe.slots[row]);
-        kept.sides[side].push(probe.encoded(row), pairs, time_ms);
+        let (kept, mut log) = self.table.get_with_rows(probe.slots[row]);
+        let logs_rows = probe.logs_rows;
+        let encoded = StateRow::Inline(probe.encoded(row));
+        kept.sides[side].push(
+            if logs_rows { log.keep(encoded) } else { encoded },
+            pairs,
+            time_ms,
+        );
         if let Some(due_ms) = kept_ms.map(|kept_ms| time_ms.saturating_add(kept_ms)) {
             kept.due_ms = Some(kept.due_ms.map_or(due_ms, |known_ms| known_ms.min(due_ms)));
         }

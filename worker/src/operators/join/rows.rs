@@ -1,4 +1,5 @@
-//! The rows that a join keeps for one key. Each side's rows are stored contiguously, in arrival order.
+//! The rows that a join keeps for one key. Each side's rows are stored contiguously, in arrival order. Of a wide row it
+//! may keep only a reference to the row log.
 //!
 //! A short side is scanned. A long one gets the indexes that its join needs, so that no operation costs more than the rows
 //! which it finds. Indexes are not stored.
@@ -10,10 +11,10 @@ mod packed;
 use crate::operators::conversions::RowConversion;
 use crate::state::StateError;
 use crate::state::bytes::{StateReader, StateWriter};
-use crate::state::table::{Splitting, StateValue};
+use crate::state::row_log::{GroupRows, RowRef, SoughtRow, StateRow};
+use crate::state::table::{ReadRow, Splitting, StateValue};
 use crate::state::values::changes::{ChangeWriter, Incremental, changes_mismatch};
 use hashbrown::HashTable;
-use holdfast_common::keygroup::key_hash;
 use holdfast_common::short_copy::append;
 use prefetch_index::prefetch_index;
 use smallvec::SmallVec;
@@ -22,6 +23,8 @@ use std::ops::RangeInclusive;
 
 /// Bytes before each row: its length (4), its pairs (4) and its time (8), all in little endian.
 const HEAD: usize = 16;
+/// Stands for the length where a reference follows the head.
+const LOGGED: u32 = u32::MAX;
 /// Replaces the match count of a row that was removed, until its space is reclaimed.
 const GONE: u32 = u32::MAX;
 /// Pairs are counted modulo 2^31, so that no count is [`GONE`].
@@ -71,8 +74,13 @@ struct SideIndex {
     recounted: Vec<usize>,
 }
 
-fn add_value(by_value: &mut ByValue, row: &[u8], offset: usize) {
-    let hash = key_hash(row);
+/// The hash table uses the highest bits of a hash too.
+fn spread(hash: u32) -> u64 {
+    u64::from(hash) << 32 | u64::from(hash)
+}
+
+fn add_value(by_value: &mut ByValue, row: StateRow<'_>, offset: usize) {
+    let hash = spread(row.hash());
     let entry = by_value.entry(hash, |(known, _)| *known == hash, |(known, _)| *known);
     entry.or_insert((hash, SmallVec::new())).get_mut().1.push(offset);
 }
@@ -93,7 +101,7 @@ impl ScanCursor {
 }
 
 pub struct StoredRow<'a> {
-    pub row: &'a [u8],
+    pub row: StateRow<'a>,
     /// In how many pairs it is. Only counted where the join's result depends on it.
     pub pairs: u32,
     /// Its time, or when it came.
@@ -145,9 +153,15 @@ impl SideRows {
         let (len, rest) = self.bytes.get(offset..)?.split_first_chunk()?;
         let (pairs, rest) = rest.split_first_chunk()?;
         let (time_ms, rest) = rest.split_first_chunk()?;
-        let len = u32::from_le_bytes(*len) as usize;
+        let (row, len) = match u32::from_le_bytes(*len) {
+            LOGGED => (
+                StateRow::Logged(RowRef::from_bytes(rest.first_chunk()?)),
+                RowRef::BYTES,
+            ),
+            len => (StateRow::Inline(rest.get(..len as usize)?), len as usize),
+        };
         Some(StoredRow {
-            row: rest.get(..len)?,
+            row,
             pairs: match u32::from_le_bytes(*pairs) {
                 GONE => GONE,
                 own => own.wrapping_add(self.shared_pairs) & PAIRS_MASK,
@@ -245,7 +259,7 @@ impl SideRows {
     }
 
     #[inline]
-    pub fn push(&mut self, row: &[u8], pairs: u32, time_ms: i64) {
+    pub fn push(&mut self, row: StateRow<'_>, pairs: u32, time_ms: i64) {
         if let Some(index) = &mut self.index {
             let offset = self.bytes.len();
             if let Some(by_value) = &mut index.by_value {
@@ -257,15 +271,14 @@ impl SideRows {
         }
         let own = pairs.wrapping_sub(self.shared_pairs) & PAIRS_MASK;
         self.len += 1;
-        self.bytes.reserve(HEAD + row.len());
-        self.bytes.extend_from_slice(&row_head(row.len(), own, time_ms));
-        append(&mut self.bytes, row);
+        put_row(&mut self.bytes, row, own, time_ms);
     }
 
     /// Marks the row at `offset` as gone; the others stay where they are. Returns its pairs, unless it was gone already.
-    pub fn discard(&mut self, offset: usize) -> Option<u32> {
+    pub fn discard(&mut self, offset: usize, log: &mut GroupRows<'_>) -> Option<u32> {
         let kept = self.read(offset).filter(|kept| kept.pairs != GONE)?;
         let (pairs, cursor, next) = (kept.pairs, kept.cursor(), kept.next);
+        log.release(kept.row);
         self.recount(offset, GONE);
         self.len -= 1;
         if self.is_long() {
@@ -281,19 +294,35 @@ impl SideRows {
     }
 
     /// Takes out a row with these values, and returns its pairs; `None` if there is no such row.
-    pub fn remove(&mut self, row: &[u8]) -> Option<u32> {
-        let offset = if self.is_long() {
-            self.take_offset(row)?
-        } else {
-            self.iter().find(|kept| kept.row == row)?.offset
+    pub fn remove(&mut self, row: &[u8], log: &mut GroupRows<'_>) -> Result<Option<u32>, StateError> {
+        let sought = SoughtRow::new(row);
+        let found = match self.is_long() {
+            true => self.take_offset(&sought, log)?,
+            false => self.find_offset(&sought, log)?,
         };
-        let pairs = self.discard(offset);
+        let Some(offset) = found else {
+            return Ok(None);
+        };
+        let pairs = self.discard(offset, log);
         self.compact();
-        pairs
+        Ok(pairs)
+    }
+
+    fn find_offset(&self, row: &SoughtRow<'_>, log: &mut GroupRows<'_>) -> Result<Option<usize>, StateError> {
+        for kept in self.iter() {
+            if log.is(kept.row, row)? {
+                return Ok(Some(kept.offset));
+            }
+        }
+        Ok(None)
     }
 
     /// Takes the newest row with these values out of the index by value.
-    fn take_offset(&mut self, row: &[u8]) -> Option<usize> {
+    fn take_offset(
+        &mut self,
+        row: &SoughtRow<'_>,
+        log: &mut GroupRows<'_>,
+    ) -> Result<Option<usize>, StateError> {
         let mut by_value = self
             .index
             .get_or_insert_default()
@@ -305,21 +334,25 @@ impl SideRows {
                     .for_each(|kept| add_value(&mut by_value, kept.row, kept.offset));
                 by_value
             });
-        let hash = key_hash(row);
+        let hash = spread(row.hash());
         let live = |offset: &usize| self.read(*offset).filter(|kept| kept.pairs != GONE);
-        let entry = by_value.find_mut(hash, |(known, _)| *known == hash);
-        let found = entry.and_then(|(_, offsets)| {
+        let mut found = None;
+        if let Some((_, offsets)) = by_value.find_mut(hash, |(known, _)| *known == hash) {
             // Expired rows would be passed again by every search.
             while offsets.last().is_some_and(|offset| live(offset).is_none()) {
                 offsets.pop();
             }
-            let at = offsets
-                .iter()
-                .rposition(|offset| live(offset).is_some_and(|kept| kept.row == row))?;
-            Some(offsets.remove(at))
-        });
+            for at in (0..offsets.len()).rev() {
+                if let Some(kept) = live(&offsets[at])
+                    && log.is(kept.row, row)?
+                {
+                    found = Some(offsets.remove(at));
+                    break;
+                }
+            }
+        }
         self.index.get_or_insert_default().by_value = Some(by_value);
-        found
+        Ok(found)
     }
 
     /// Offers the rows up to `last_ms` to `forget`, and takes out those for which it returns true; once it has returned false
@@ -329,6 +362,7 @@ impl SideRows {
     pub fn forget_until(
         &mut self,
         last_ms: i64,
+        log: &mut GroupRows<'_>,
         mut forget: impl FnMut(&StoredRow<'_>) -> bool,
     ) -> Option<i64> {
         let mut earliest_ms = None;
@@ -337,6 +371,8 @@ impl SideRows {
                 let stays = kept.time_ms > last_ms || !forget(kept);
                 if stays {
                     earliest_ms = Some(kept.time_ms.min(earliest_ms.unwrap_or(i64::MAX)));
+                } else {
+                    log.release(kept.row);
                 }
                 stays
             });
@@ -347,7 +383,7 @@ impl SideRows {
                 earliest_ms = Some(kept.time_ms);
                 break;
             }
-            self.discard(kept.offset);
+            self.discard(kept.offset, log);
         }
         self.compact();
         earliest_ms
@@ -398,7 +434,37 @@ impl SideRows {
 
     fn convert(&mut self, conversion: &RowConversion) -> Result<(), StateError> {
         for kept in std::mem::take(self).iter() {
-            self.push(&conversion.convert(kept.row)?, kept.pairs, kept.time_ms);
+            let row = conversion.convert(kept.row.inlined()?)?;
+            self.push(StateRow::Inline(&row), kept.pairs, kept.time_ms);
+        }
+        Ok(())
+    }
+
+    fn log_rows(&mut self, log: &mut GroupRows<'_>) {
+        let wide = self.iter().filter(|kept| log.accepts(kept.row));
+        let (count, bytes) = wide.fold((0, 0), |(count, bytes), kept| {
+            (count + 1, bytes + kept.row.row_bytes())
+        });
+        if count == 0 {
+            return;
+        }
+        let before = std::mem::take(self);
+        self.bytes
+            .reserve_exact(before.bytes.len() - bytes + count * RowRef::BYTES);
+        for kept in before.iter() {
+            self.push(log.keep(kept.row), kept.pairs, kept.time_ms);
+        }
+    }
+
+    fn inline_rows(&mut self, read: ReadRow<'_>) -> Result<(), StateError> {
+        if self.iter().all(|kept| kept.row.logged().is_none()) {
+            return Ok(());
+        }
+        for kept in std::mem::take(self).iter() {
+            match kept.row {
+                StateRow::Logged(row) => self.push(StateRow::Inline(&read(row)?), kept.pairs, kept.time_ms),
+                inline => self.push(inline, kept.pairs, kept.time_ms),
+            }
         }
         Ok(())
     }
@@ -473,9 +539,22 @@ impl Incremental for SideRows {
 }
 
 #[inline]
-fn row_head(len: usize, pairs: u32, time_ms: i64) -> [u8; HEAD] {
-    (u128::from(time_ms.cast_unsigned()) << 64 | u128::from(pairs) << 32 | u128::from(len as u32))
-        .to_le_bytes()
+fn row_head(len: u32, pairs: u32, time_ms: i64) -> [u8; HEAD] {
+    (u128::from(time_ms.cast_unsigned()) << 64 | u128::from(pairs) << 32 | u128::from(len)).to_le_bytes()
+}
+
+#[inline(always)]
+fn put_row(bytes: &mut Vec<u8>, row: StateRow<'_>, pairs: u32, time_ms: i64) {
+    match row {
+        StateRow::Inline(row) => {
+            bytes.reserve(HEAD + row.len());
+            bytes.extend_from_slice(&row_head(row.len() as u32, pairs, time_ms));
+            append(bytes, row);
+        }
+        StateRow::Logged(row) => {
+            bytes.extend_from_slice([row_head(LOGGED, pairs, time_ms), row.to_bytes()].as_flattened());
+        }
+    }
 }
 
 fn set_pairs(bytes: &mut [u8], offset: usize, pairs: u32) {
@@ -512,6 +591,21 @@ impl KeyRows {
 }
 
 impl StateValue for KeyRows {
+    const LOGS_ROWS: bool = true;
+
+    fn log_rows(&mut self, log: &mut GroupRows<'_>) {
+        self.sides.iter_mut().for_each(|side| side.log_rows(log));
+    }
+
+    fn visit_logged(&self, visit: &mut dyn FnMut(RowRef)) {
+        let rows = self.sides.iter().flat_map(SideRows::iter);
+        rows.filter_map(|kept| kept.row.logged()).for_each(visit);
+    }
+
+    fn inline_rows(&mut self, read: ReadRow<'_>) -> Result<(), StateError> {
+        self.sides.iter_mut().try_for_each(|side| side.inline_rows(read))
+    }
+
     fn splitting(&self, has_ttl: bool) -> Splitting {
         let is_one_pair = self.sides.iter().all(|side| side.len <= 1);
         match has_ttl && is_one_pair {
@@ -583,7 +677,10 @@ impl Incremental for KeyRows {
 
 #[cfg(test)]
 pub(super) mod tests {
+    #![allow(clippy::unwrap_used)]
     use super::*;
+    use crate::state::row_log::StateRow::Inline;
+    use crate::state::row_log::TestRowLog;
     use crate::state::values::changes::replicate;
     use proptest::prelude::*;
     use std::cell::Cell;
@@ -596,12 +693,12 @@ pub(super) mod tests {
     #[test]
     fn shared_pairs_are_stored_with_each_row() {
         let (mut shared, mut plain) = (SideRows::default(), SideRows::default());
-        shared.push(b"a", 1, 0);
+        shared.push(Inline(b"a"), 1, 0);
         (0..3).for_each(|_| shared.count_all(true));
-        shared.push(b"b", 2, 0);
+        shared.push(Inline(b"b"), 2, 0);
         shared.count_all(false);
-        plain.push(b"a", 3, 0);
-        plain.push(b"b", 1, 0);
+        plain.push(Inline(b"a"), 3, 0);
+        plain.push(Inline(b"b"), 1, 0);
         let stored = |side: &SideRows| {
             let mut out = StateWriter::default();
             side.encode_packed(&mut out);
@@ -613,18 +710,19 @@ pub(super) mod tests {
     #[test]
     fn change_sets_have_new_rows_and_changed_counts() {
         let (mut side, mut replica) = (SideRows::default(), SideRows::default());
-        (0..100_u8).for_each(|value| side.push(&[value; 60], 1, value.into()));
+        (0..100_u8).for_each(|value| side.push(Inline(&[value; 60]), 1, value.into()));
         assert!(replicate(&mut side, &mut replica) > 100 * 60);
+        let mut log = TestRowLog::default();
         side.count_all(true);
         side.count(5 * (HEAD + 60), true);
-        side.push(&[100; 60], 7, 100);
-        assert_eq!(side.remove(&[9; 60]), Some(2));
-        assert_eq!(side.forget_until(1, |_| true), Some(2));
+        side.push(Inline(&[100; 60]), 7, 100);
+        assert_eq!(side.remove(&[9; 60], &mut log.rows()).unwrap(), Some(2));
+        assert_eq!(side.forget_until(1, &mut log.rows(), |_| true), Some(2));
         let bytes = replicate(&mut side, &mut replica);
         assert!(bytes < 200, "{bytes}");
         let rows = |side: &SideRows| -> Vec<(u8, u32, i64)> {
             side.iter()
-                .map(|kept| (kept.row[0], kept.pairs, kept.time_ms))
+                .map(|kept| (kept.row.inlined().unwrap()[0], kept.pairs, kept.time_ms))
                 .collect()
         };
         assert_eq!(rows(&replica), rows(&side));
@@ -636,12 +734,12 @@ pub(super) mod tests {
     fn appended_rows_are_growth_until_a_row_is_retracted() {
         let mut side = SideRows::default();
         let append_rows = |side: &mut SideRows| {
-            (0..100_u8).for_each(|value| side.push(&[value; 60], 0, 0));
+            (0..100_u8).for_each(|value| side.push(Inline(&[value; 60]), 0, 0));
             ChangeWriter::of(side, &[], true).growth_bytes()
         };
         assert_eq!(append_rows(&mut side), 0);
         assert_eq!(append_rows(&mut side), 100 * (HEAD + 60));
-        side.remove(&[9; 60]);
+        side.remove(&[9; 60], &mut TestRowLog::default().rows()).unwrap();
         assert_eq!(append_rows(&mut side), 0);
     }
 
@@ -650,7 +748,7 @@ pub(super) mod tests {
         #[test]
         fn a_long_side_keeps_the_rows_that_did_not_go(steps in prop::collection::vec((0u8..100, 0u8..120), 0..1500)) {
             let (mut side, mut model) = (SideRows::default(), Vec::new());
-            let mut replica = SideRows::default();
+            let (mut replica, mut log) = (SideRows::default(), TestRowLog::default());
             for (at, (random, value)) in steps.into_iter().enumerate() {
                 // The test goes on with what the change sets have built.
                 if at % 23 == 0 {
@@ -660,16 +758,18 @@ pub(super) mod tests {
                 let row = [value; 60];
                 // The side grows at first and shrinks later.
                 if random < if at < 500 { 80 } else { 30 } {
-                    side.push(&row, 0, 0);
+                    let kept = if random % 2 == 0 { log.rows().keep(Inline(&row)) } else { Inline(&row) };
+                    side.push(kept, 0, 0);
                     model.push(value);
                 } else {
-                    side.remove(&row);
+                    side.remove(&row, &mut log.rows()).unwrap();
                     model.iter().position(|known| *known == value).map(|at| model.remove(at));
                 }
                 prop_assert_eq!(side.iter().count(), model.len());
                 prop_assert!(side.bytes.len() <= INDEX_FROM_BYTES + 2 * model.len() * (HEAD + row.len()));
             }
-            let mut left: Vec<u8> = side.iter().map(|kept| kept.row[0]).collect();
+            side.inline_rows(&mut |row| Ok(log.rows().read(row)?.to_vec())).unwrap();
+            let mut left: Vec<u8> = side.iter().map(|kept| kept.row.inlined().unwrap()[0]).collect();
             left.sort_unstable();
             model.sort_unstable();
             prop_assert_eq!(left, model);

@@ -35,7 +35,8 @@ fn ranked_rows(table: CheckpointTable<'_, '_>) -> Result<StoredRows, StateError>
     let mut decoder = table.row_decoder(0)?;
     let convert = move |ranking: &mut RankState, version: usize| ranking.convert(&conversions[version]);
     let keys = table.read("ranks", convert, |_, ranking| {
-        ranking.rows().try_for_each(|row| decoder.push(row))
+        let mut rows = ranking.rows.iter();
+        rows.try_for_each(|ranked| decoder.push(ranked.row().inlined()?))
     })?;
     Ok(StoredRows::new(keys, decoder.finish()?))
 }

@@ -24,6 +24,7 @@ impl Rank {
         let (shown, former, output) = (&self.shown, &self.formerly_shown, &mut self.output);
         let (later, is_numbered) = (&self.later_shown, self.spec.numbered);
         self.backfill.step(&mut self.table, out, |ranking| {
+            let group = ranking.key_group;
             let emitted = if ranking.pass == BackfillPass::Rewind {
                 later
             } else {
@@ -33,13 +34,16 @@ impl Rank {
                 match ranking.pass {
                     BackfillPass::Correct if shown.contains(&index) => {}
                     BackfillPass::Correct | BackfillPass::Retract => {
-                        output.push(row, index, RowKind::Delete)?
+                        output.push(group, row, index, RowKind::Delete)?
                     }
                     // An upsert sink has one row for each rank, or without their numbers one for the partition.
                     BackfillPass::Sweep | BackfillPass::Rewind => {
                         let place = if is_numbered { index } else { shown.start };
                         let current = ranking.current.rows.get(place).filter(|_| shown.contains(&place));
-                        output.replace(Some(row), current.map(RankedRow::row), index, true)?;
+                        let current = current.map(RankedRow::row);
+                        if current != Some(row) {
+                            output.push_change(group, Some(row), current, index, true)?;
+                        }
                     }
                     BackfillPass::Fill | BackfillPass::Clear => {}
                 }
@@ -48,7 +52,7 @@ impl Rank {
                 if ranking.pass == BackfillPass::Fill
                     || ranking.pass == BackfillPass::Correct && !former.contains(&index)
                 {
-                    output.push(row, index, RowKind::Insert)?;
+                    output.push(group, row, index, RowKind::Insert)?;
                 }
             }
             Ok(())

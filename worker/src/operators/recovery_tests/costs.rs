@@ -351,6 +351,55 @@ fn a_side_of_a_join_that_fills_and_drains_leaves_storage() {
     }
 }
 
+/// Each way in which an operator drops a row must release it, or the row log would keep it for ever.
+#[test]
+fn wide_rows_that_an_operator_drops_leave_storage() {
+    let ranked = |table: &str, order: &str, last: usize| {
+        format!(
+            "SELECT k, s FROM {table} QUALIFY ROW_NUMBER() OVER (PARTITION BY k ORDER BY {order}) <= {last}"
+        )
+    };
+    let in_windows = "SELECT k, s FROM TABLE(TUMBLE(TABLE events, DESCRIPTOR(ts), INTERVAL '20' SECOND))
+                      QUALIFY ROW_NUMBER() OVER (PARTITION BY k, window_start, window_end ORDER BY v) <= 2";
+    let joined = |table: &str| format!("SELECT a.s = b.s FROM {table} a JOIN {table} b ON a.k = b.k");
+    let in_interval = joined("events") + " AND b.ts BETWEEN a.ts AND a.ts + INTERVAL '1' SECOND";
+    let cases = [
+        (ranked("events", "v DESC", 1), "events"),
+        (ranked("events", "v DESC", 2), "events"),
+        (ranked("changes", "v", 1), "changes"),
+        (in_windows.to_owned(), "events"),
+        (joined("changes"), "changes"),
+        (in_interval, "events"),
+        (
+            format!("SET 'table.exec.state.ttl' = '70 s'; {}", joined("events")),
+            "events",
+        ),
+    ];
+    for ((sql, table), backend) in cases
+        .iter()
+        .flat_map(|case| BACKENDS.map(|backend| (case, backend)))
+    {
+        let row = |key: usize, round: usize| format!("{key} {round} {round:0500} {}", 20 * round);
+        let mut filled = Filled::empty(sql, table, backend);
+        for round in 0..60 {
+            let retracted = (0..100).filter(|_| *table == "changes" && round > 0);
+            let retractions = retracted.map(|key| format!("-D {}", row(key, round - 1)));
+            filled.feed_rows(
+                &retractions
+                    .chain((0..100).map(|key| row(key, round)))
+                    .collect::<Vec<_>>(),
+            );
+            filled.checkpoint();
+            filled.job.wait(40_000);
+        }
+        let rounds = filled.job.objects.bytes() / (100 * 500);
+        assert!(
+            (1..15).contains(&rounds),
+            "{sql} on {backend:?}: the rows of {rounds} rounds"
+        );
+    }
+}
+
 #[test]
 fn a_large_key_of_a_top_n_costs_what_has_changed() {
     let sql = "SELECT k, s FROM (SELECT *, ROW_NUMBER() OVER (PARTITION BY k ORDER BY v) AS n FROM changes) WHERE n <= 10";

@@ -1,7 +1,8 @@
 //! Writes a table's capture as runs: a delta of its changes, and new bases for some key groups.
 //!
 //! For each byte that has become obsolete, two bytes of the key groups with the oldest bases are rewritten from live state, and
-//! half a byte for each new one. A checkpoint so writes between one and a half and three times its change.
+//! half a byte for each new one. A checkpoint so writes between one and a half and three times its change. Pages of the row log
+//! earn no rewrite: they add next to nothing to the filters, and their garbage is paid for when it is collected.
 
 use super::format::RunBuilder;
 use super::listing::{ChangeSize, REWRITE_FACTOR, RunListing, run_of};
@@ -10,6 +11,7 @@ use super::{DueOf, ObjectReader};
 use crate::state::StateError;
 use crate::state::capture::TableCapture;
 use crate::state::crash_points;
+use crate::state::row_log::page::visit_with_pages;
 use crate::state::store::record::{RecordIter, StateRecord, position};
 use bytes::Bytes;
 use holdfast_common::inject::{self, bugs, points};
@@ -179,7 +181,7 @@ impl<'a> RunSplitter<'a> {
 /// If the state backend or the storage fails.
 pub fn write_runs(mut capture: TableCapture, sink: &mut dyn RunSink) -> Result<Vec<KeyedObject>, StateError> {
     let mut listing = capture.listings.confirmed.clone();
-    let changed_bytes = capture.store.changed_bytes;
+    let changed_bytes = capture.store.changed_bytes - capture.store.rows.new_bytes();
     // Compaction merges blobs, so all their additions make something obsolete.
     let (state_bytes, size) = match capture.own {
         Some(_) => (
@@ -320,7 +322,10 @@ fn merge_deltas(
         })?;
         for (group, segment) in span.iter().zip(segments) {
             merged.begin_group(*group)?;
-            RecordIter(segment.data()).try_for_each(|record| merged.push(&record))?;
+            let mut push = |record: &StateRecord<'_>| merged.push(record);
+            visit_with_pages(&segment.pages, (*group, capture.groups), &mut push, |visit| {
+                RecordIter(segment.data()).try_for_each(|record| visit(&record))
+            })?;
         }
     }
     let merged = merged.finish()?;

@@ -86,7 +86,7 @@ pub trait SpillStore: Send {
     fn spill_file(&self) -> Result<Arc<dyn SpillFile>, StateError>;
 }
 
-/// Bytes that are written once and read once. The file ends with its last owner.
+/// Bytes that are written once. The file ends with its last owner.
 pub trait SpillFile: Debug + Send + Sync {
     /// Returns the offset of the bytes.
     fn append(&self, bytes: &[u8]) -> Result<u64, StateError>;
@@ -119,11 +119,16 @@ impl SpilledCopy {
     pub fn read(&self) -> Result<Vec<u8>, StateError> {
         let bytes = self.file.read(self.offset, self.len)?;
         if crc32c::crc32c(&bytes) != self.crc32c {
-            return Err(StateError::Corrupt(format!(
-                "checksum mismatch in spilled state; check the disk of '{}'",
-                options::ROCKSDB_DIR.info.key
-            )));
+            return Err(checksum_mismatch());
         }
         Ok(bytes)
     }
+}
+
+/// The error for bytes of a [`SpillFile`] that are not those that were written.
+pub(super) fn checksum_mismatch() -> StateError {
+    StateError::Corrupt(format!(
+        "checksum mismatch in spilled state; check the disk of '{}'",
+        options::ROCKSDB_DIR.info.key
+    ))
 }

@@ -8,18 +8,22 @@ use crate::state::StateError;
 
 impl RecordStore {
     /// Adds what later checkpoints have changed in a key group, tombstones included.
-    pub fn push_confirmed(&mut self, group: u32, changes: Segment) -> Result<(), StateError> {
+    pub fn push_confirmed(&mut self, group: u32, mut changes: Segment) -> Result<(), StateError> {
         let index = self.index_of(group)?;
+        self.rows.add_confirmed(group, std::mem::take(&mut changes.pages));
         if changes.data().is_empty() {
-            return Ok(());
+            return self.spill_pages();
         }
         self.change(index, |layers, _| layers.push_confirmed(changes));
         self.added(index)
     }
 
     /// Replaces all records of a key group. The new ones have no tombstones.
-    pub fn replace_group(&mut self, group: u32, records: Segment) -> Result<(), StateError> {
+    pub fn replace_group(&mut self, group: u32, mut records: Segment) -> Result<(), StateError> {
         let index = self.index_of(group)?;
+        self.rows.clear(group);
+        self.rows.add_confirmed(group, std::mem::take(&mut records.pages));
+        self.spill_pages()?;
         let is_spilled = self.layers[index].is_spilled;
         self.change(index, |layers, _| {
             *layers = Layers::default();

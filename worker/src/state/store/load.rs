@@ -16,8 +16,11 @@ const ARRIVING_RECORDS_PER_LOOKUP: usize = 4;
 
 impl RecordStore {
     /// A loaded key group stays in memory if it fits, unless newer records are in the spill store.
-    pub(super) fn add_loaded(&mut self, loaded: LoadedGroup) -> Result<(), StateError> {
+    pub(super) fn add_loaded(&mut self, mut loaded: LoadedGroup) -> Result<(), StateError> {
         let index = self.index_of(loaded.group)?;
+        self.rows
+            .add_confirmed(loaded.group, std::mem::take(&mut loaded.segment.pages));
+        self.spill_pages()?;
         let fits = |bytes_max| self.bytes + loaded.segment.bytes() <= bytes_max;
         if self.layers[index].is_spilled || !self.segment_bytes_max().is_none_or(fits) {
             self.arriving.push_back(loaded);

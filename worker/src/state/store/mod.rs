@@ -10,11 +10,13 @@ pub mod layers;
 mod load;
 pub mod overflow;
 pub mod record;
+mod rows;
 pub mod segment;
 pub mod timers;
 
 use super::StateError;
 use super::crash_points;
+use super::row_log::{FrozenRowLog, StateRowLog};
 use super::runs::listing::RunListings;
 use super::runs::loader::{LoadedGroup, StateLoader};
 use super::runs::read::RunSet;
@@ -54,13 +56,15 @@ pub struct FrozenStore {
     pub first_group: u32,
     pub layers: Vec<Layers>,
     pub spill: Option<FrozenOverflow>,
+    pub rows: FrozenRowLog,
     /// See [`RecordStore::memory_bytes_max`].
     pub memory_bytes_max: Option<usize>,
     /// The restored checkpoint, while it is being loaded.
     pub stored: Option<Arc<RunSet>>,
     /// Bytes of the records that have expired since the last capture.
     pub expired_bytes: u64,
-    /// Bytes of the changes since the last complete checkpoint. A key that changed several times may count several times.
+    /// Bytes of the changes since the last complete checkpoint, pages included. A key that changed several times may count
+    /// several times.
     pub changed_bytes: u64,
     /// Bytes of the records that those changes replace or delete, and of their tombstones.
     pub obsolete_bytes: u64,
@@ -78,6 +82,8 @@ pub struct RecordStore {
     bytes: usize,
     /// Key groups, counted from the first, whose segments may be due to be merged.
     unmerged: BTreeSet<usize>,
+    /// The wide rows that its values refer to.
+    pub rows: StateRowLog,
     spill: Option<Overflow>,
     loader: Option<StateLoader>,
     /// Loaded key groups on their way to the spill store, and how many bytes of the first are there.
@@ -117,6 +123,7 @@ impl RecordStore {
             layers: vec![Layers::default(); own.len()],
             bytes: 0,
             unmerged: BTreeSet::new(),
+            rows: StateRowLog::new(own),
             spill,
             loader: None,
             arriving: VecDeque::new(),
@@ -138,12 +145,12 @@ impl RecordStore {
 
     /// The memory that it takes.
     pub fn bytes(&self) -> usize {
-        self.bytes + self.timers.bytes()
+        self.bytes + self.rows.bytes() + self.timers.bytes()
     }
 
     /// The size of the state backend's files.
     pub fn disk_bytes(&self) -> u64 {
-        self.spill.as_ref().map_or(0, Overflow::disk_bytes)
+        self.spill.as_ref().map_or(0, Overflow::disk_bytes) + self.rows.disk_bytes()
     }
 
     /// Its memory and its files together: freeing either takes time.
@@ -315,8 +322,9 @@ impl RecordStore {
     }
 
     /// Takes records of the checkpoint that is being restored, which were stored as chunks.
-    pub fn push_restored(&mut self, group: u32, segment: Segment) -> Result<(), StateError> {
+    pub fn push_restored(&mut self, group: u32, mut segment: Segment) -> Result<(), StateError> {
         let index = self.index_of(group)?;
+        self.rows.add_confirmed(group, std::mem::take(&mut segment.pages));
         self.change(index, |layers, _| layers.push_restored(segment));
         self.added(index)
     }
@@ -328,7 +336,8 @@ impl RecordStore {
             while store.layers[index].all().len() > SEGMENTS_MAX
                 && store.merge(index, Layers::smallest_pair)?
             {}
-            store.free_memory()
+            store.free_memory()?;
+            store.spill_pages()
         })
     }
 
@@ -359,9 +368,17 @@ impl RecordStore {
         Ok(true)
     }
 
-    /// The memory for segments, if there is a spill store for the rest. The working set has the other half of the table's.
-    fn segment_bytes_max(&self) -> Option<usize> {
+    /// The memory for segments and pages, if there is a spill store for the rest. The working set has the other half of the
+    /// table's.
+    fn shared_bytes_max(&self) -> Option<usize> {
         self.memory_bytes_max().map(|bytes| bytes / 2)
+    }
+
+    /// Segments may take what the pages leave of it, and at least half.
+    fn segment_bytes_max(&self) -> Option<usize> {
+        let page_bytes = self.rows.spillable_bytes();
+        self.shared_bytes_max()
+            .map(|bytes| bytes - page_bytes.min(bytes / 2))
     }
 
     /// Moves segments to the spill store until the others fit, the largest key group's first. Confirmed ones go before the
@@ -401,10 +418,10 @@ impl RecordStore {
 
     /// Whether [`Self::maintain`] has work.
     pub fn needs_maintenance(&self) -> bool {
-        self.is_loading() || !self.unmerged.is_empty()
+        self.is_loading() || !self.unmerged.is_empty() || self.rows.has_sparse_file()
     }
 
-    /// Does a little of the work that can wait: takes a loaded key group in, or merges segments.
+    /// Does a little of the work that can wait: takes a loaded key group in, moves spilled pages, or merges segments.
     pub fn maintain(&mut self) -> Result<(), StateError> {
         if !self.needs_maintenance() {
             return Ok(());
@@ -417,6 +434,7 @@ impl RecordStore {
             if let Some(loaded) = loaded.filter(|loaded| !loaded.is_empty()) {
                 return loaded.into_iter().try_for_each(|group| store.add_loaded(group));
             }
+            store.move_pages()?;
             let (expired_ms, mut merged_bytes) = (store.expired_ms(), 0);
             while let Some(index) = store
                 .unmerged
@@ -494,6 +512,7 @@ impl RecordStore {
     pub fn freeze(&mut self, mark: BarrierMark) -> Result<FrozenStore, StateError> {
         self.assert_invariants();
         self.layers.iter_mut().for_each(Layers::seal);
+        self.rows.seal();
         self.timers.seal();
         self.sealed = Some(mark);
         Ok(FrozenStore {
@@ -502,8 +521,18 @@ impl RecordStore {
         })
     }
 
-    /// Its records as they are now, without a barrier.
+    /// Its records and pages as they are now, without a barrier.
     pub fn share(&mut self) -> Result<FrozenStore, StateError> {
+        let (rows, records) = (self.rows.share(), self.share_records()?);
+        Ok(FrozenStore {
+            changed_bytes: records.changed_bytes + rows.new_bytes(),
+            rows,
+            ..records
+        })
+    }
+
+    /// The same without the pages, which so need not end.
+    pub fn share_records(&mut self) -> Result<FrozenStore, StateError> {
         let has_spilled = self.layers.iter().any(|layers| layers.is_spilled);
         Ok(FrozenStore {
             first_group: self.first_group,
@@ -515,6 +544,7 @@ impl RecordStore {
                 .filter(|_| has_spilled)
                 .map(Overflow::freeze)
                 .transpose()?,
+            rows: FrozenRowLog::default(),
             stored: self.loader.as_ref().map(|loader| Arc::clone(&loader.runs)),
             changed_bytes: self.layers.iter().map(Layers::changed_bytes).sum::<usize>() as u64,
             obsolete_bytes: self.layers.iter().map(Layers::obsolete_bytes).sum::<usize>() as u64,
@@ -531,6 +561,7 @@ impl RecordStore {
         self.confirmed = Some(mark);
         self.listings.lock().confirm(checkpoint);
         self.timers.confirm();
+        self.rows.confirm();
         self.layers.iter_mut().for_each(Layers::confirm);
         self.unmerged
             .extend((0..self.layers.len()).filter(|index| !self.layers[*index].all().is_empty()));
@@ -563,6 +594,7 @@ impl RecordStore {
             self.change(index, |layers, _| layers.roll_back());
         }
         self.timers.roll_back();
+        self.rows.roll_back();
         self.sealed = None;
         self.assert_invariants();
         Ok(self)

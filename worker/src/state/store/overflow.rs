@@ -160,6 +160,11 @@ impl Overflow {
         self.spill.file_bytes()
     }
 
+    /// An empty file beside the spill store.
+    pub fn new_file(&self) -> Result<Arc<dyn SpillFile>, StateError> {
+        self.spill.spill_file()
+    }
+
     /// Bytes that the table may keep in memory.
     pub fn memory_bytes_max(&self) -> usize {
         self.spill.memory_bytes_max()

@@ -6,7 +6,7 @@
 //! ```
 //!
 //! Records are sorted by [`position`], then by key. A large value is a head and chunks, see `table/chunks.rs`, and a medium one
-//! a head and pieces, see `table/pieces.rs`. This is a stored format.
+//! a head and pieces, see `table/pieces.rs`. Wide rows are in pages, see `row_log/page.rs`. This is a stored format.
 
 use crate::keys::compare::same;
 use crate::state::StateError;
@@ -17,7 +17,7 @@ use std::cmp::{Ordering, Reverse};
 use std::collections::BinaryHeap;
 use std::collections::binary_heap::PeekMut;
 
-/// Begins the key of a blob or of a chunk, whose next eight bytes are its hash. No canonical key begins so.
+/// Begins the key of a blob, a chunk or a page, whose next eight bytes are its hash. No canonical key begins so.
 pub const HASH_FOLLOWS: u8 = 0xff;
 
 /// The time of a record that never expires.

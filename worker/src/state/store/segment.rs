@@ -2,6 +2,7 @@
 
 use super::record::{self, MergedRecords, NEVER_EXPIRES, RecordIter, StateRecord};
 use crate::state::StateError;
+use crate::state::row_log::page::LogPage;
 use prefetch_index::prefetch_index;
 use std::sync::Arc;
 
@@ -29,6 +30,8 @@ pub struct Segment {
     middle_ms: Option<i64>,
     /// The time of the last change and the offset of each head, the oldest first.
     heads: Vec<(i64, u32)>,
+    /// The pages that were among the records of a checkpoint. The store moves them to its row log.
+    pub pages: Vec<LogPage>,
 }
 
 #[inline]
@@ -55,7 +58,7 @@ impl Segment {
         let mut buckets: Vec<Bucket> = Vec::with_capacity(count + 1);
         let mut data = Vec::with_capacity(bytes);
         let (mut written, mut oldest_ms, mut newest_ms) = (0, i64::MAX, i64::MIN);
-        let mut heads = Vec::new();
+        let (mut heads, mut pages) = (Vec::new(), Vec::new());
         let mut previous: Option<StateRecord<'a>> = None;
         for record in records {
             debug_assert!(
@@ -64,6 +67,10 @@ impl Segment {
                     .is_none_or(|previous| previous.order(&record).is_lt()),
                 "a segment's records are sorted and distinct"
             );
+            if let Some(page) = LogPage::of_record(&record) {
+                pages.push(page);
+                continue;
+            }
             let (bucket, offset) = (bucket_of(record.hash, count), data.len() as u32);
             while buckets.len() <= bucket {
                 buckets.push(Bucket { offset, tags: 0 });
@@ -100,6 +107,7 @@ impl Segment {
             obsolete_bytes: 0,
             middle_ms: (oldest_ms <= newest_ms).then(|| oldest_ms.midpoint(newest_ms)),
             heads,
+            pages,
         })
     }
 

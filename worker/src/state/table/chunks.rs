@@ -27,7 +27,8 @@ const SPARE_MEMORY_FACTOR: usize = 4;
 /// The bytes of a chunk's key before its name.
 const HASH_BYTES: usize = 1 + size_of::<u64>();
 
-/// Which values a table stores in chunks, and which in pieces (`pieces.rs`). It reads them whatever this says.
+/// Which values a table stores in chunks, which in pieces (`pieces.rs`), and which rows in its row log. It reads them whatever
+/// this says.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct ChunkSizes {
     /// The memory from which on a value is chunked. It stays chunked down to half of that.
@@ -36,6 +37,8 @@ pub struct ChunkSizes {
     pub chunk_bytes_min: usize,
     /// The size at which the new bytes in a head become a piece; `usize::MAX` if no value is split.
     pub piece_bytes_min: usize,
+    /// The size from which on a row is appended to the row log; `usize::MAX` if none is. A reference takes 16 bytes.
+    pub logged_row_bytes_min: usize,
 }
 
 impl ChunkSizes {
@@ -44,27 +47,31 @@ impl ChunkSizes {
         value_bytes_min: 32 << 10,
         chunk_bytes_min: 2 << 10,
         piece_bytes_min: 256,
+        logged_row_bytes_min: 64,
     };
     /// For tests: every value is one record, as release 0.3.0 stored it.
     #[cfg(feature = "testing")]
     pub const WHOLE: Self = Self {
         value_bytes_min: usize::MAX,
         piece_bytes_min: usize::MAX,
+        logged_row_bytes_min: usize::MAX,
         ..Self::USUAL
     };
-    /// For tests: a few rows make a value large.
+    /// For tests: a few rows make a value large, and nearly all rows are logged.
     #[cfg(feature = "testing")]
     pub const TINY: Self = Self {
         value_bytes_min: 200,
         chunk_bytes_min: 100,
         piece_bytes_min: usize::MAX,
+        logged_row_bytes_min: 9,
     };
-    /// For tests: a value with a few rows is split, and one with some more is large.
+    /// For tests: a value with a few rows is split, and one with some more is large. Some rows are logged.
     #[cfg(feature = "testing")]
     pub const TINY_PIECES: Self = Self {
         value_bytes_min: 800,
         chunk_bytes_min: 100,
         piece_bytes_min: 16,
+        logged_row_bytes_min: 24,
     };
 
     /// The size from which on an encoding is split. That costs one more record, and one more lookup for each load.

@@ -36,6 +36,7 @@ impl LaterTable {
             ttl_from_ms: None,
             formerly_expired_ms: i64::MIN,
             due_of: |_| Ok(None),
+            logs_rows: false,
         };
         let detached = StateBackend {
             spill_stores: None,

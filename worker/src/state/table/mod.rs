@@ -8,9 +8,11 @@
 //! there, so nothing expires while a job is down.
 //!
 //! A small value is one record in the store. Of a medium one, `pieces` writes only the new bytes. Of a large one that is
-//! [`Incremental`], `chunks` writes only the changes, without encoding the rest.
+//! [`Incremental`], `chunks` writes only the changes, without encoding the rest. Wide rows are in the
+//! [row log](super::row_log), which `collect` keeps small.
 
 mod chunks;
+mod collect;
 mod diff;
 mod entry_table;
 mod hot;
@@ -27,14 +29,19 @@ use super::encoded::{EncodedTable, MAINTAIN_EVERY, SWEEP_EVERY};
 use super::layouts::{self, Layouts};
 use super::restore::{self, TableKind};
 use super::retained::free_in_background;
+use super::row_log::{GroupRows, RowRef, StateRow};
+use super::store::RecordStore;
 use super::values::changes::Incremental;
 use super::values::inline_bytes::InlineBytes;
 use super::{KeyedCapture, KeyedState, RestoredState, StateBackend, StateError};
 use crate::keys::canonical::KeyBatch;
 use crate::keys::compare::same;
 use holdfast_common::clock::{millis, millis_or};
+use holdfast_common::keygroup::key_group;
 use holdfast_common::limits::BATCH_ROWS;
 use scan::TableScan;
+use std::borrow::Cow;
+use std::collections::BTreeSet;
 use std::ops::Range;
 use std::sync::Arc;
 use std::time::Duration;
@@ -68,10 +75,17 @@ pub enum Splitting {
     Never,
 }
 
+/// Returns the bytes of a logged row.
+pub type ReadRow<'a> = &'a mut dyn FnMut(RowRef) -> Result<Vec<u8>, StateError>;
+
 /// What a table keeps for a key. A key that was never seen has the default.
 pub trait StateValue: Default + Clone + Send + Sync + 'static {
     /// Whether [`Self::outlives_ttl`] is ever true.
     const MAY_OUTLIVE_TTL: bool = false;
+
+    /// Whether it keeps rows in the row log, and implements [`Self::log_rows`], [`Self::visit_logged`] and
+    /// [`Self::inline_rows`]. Its operator [releases](GroupRows::release) the rows that it drops.
+    const LOGS_ROWS: bool = false;
 
     /// Whether the key can be forgotten.
     fn is_empty(&self) -> bool;
@@ -100,6 +114,17 @@ pub trait StateValue: Default + Clone + Send + Sync + 'static {
 
     /// Asks for what that memory points to, before the value is encoded.
     fn prefetch_rows(&self) {}
+
+    /// Moves its wide rows to the row log, before it is encoded. Rows that are replaced before that never get there.
+    fn log_rows(&mut self, _log: &mut GroupRows<'_>) {}
+
+    /// Visits all its references. The row log drops every other row.
+    fn visit_logged(&self, _visit: &mut dyn FnMut(RowRef)) {}
+
+    /// Replaces its references by their rows; an error if `read` fails.
+    fn inline_rows(&mut self, _read: ReadRow<'_>) -> Result<(), StateError> {
+        Ok(())
+    }
 
     /// Appends it, in the form that checkpoints keep for ever.
     fn encode(&self, out: &mut StateWriter);
@@ -143,6 +168,7 @@ impl<V: StateValue> StateTable<V> {
             ttl_from_ms: backend.history.ttl_from_ms,
             formerly_expired_ms: formerly_expired_ms.unwrap_or(i64::MIN),
             due_of: due_of::<V>,
+            logs_rows: V::LOGS_ROWS,
         };
         let mut encoded = EncodedTable::new(kind, backend)?;
         encoded.store.may_outlive = V::MAY_OUTLIVE_TTL;
@@ -287,7 +313,7 @@ impl<V: StateValue> StateTable<V> {
     fn expire(&mut self, slot: EntryIndex) {
         let entry = self.working.entries.get(slot);
         if entry.changed_ms <= self.encoded.expired_ms() && !entry.value.is_empty() {
-            *self.get_mut(slot) = V::default();
+            self.take(slot);
         }
     }
 
@@ -331,6 +357,74 @@ impl<V: StateValue> StateTable<V> {
         &mut entry.value
     }
 
+    /// The key group of a loaded value.
+    #[must_use]
+    #[inline]
+    pub fn key_group(&self, slot: EntryIndex) -> u32 {
+        self.group_of(self.working.entries.get(slot).hash)
+    }
+
+    /// The key group of a key's hash.
+    #[must_use]
+    #[inline]
+    pub fn group_of(&self, hash: u64) -> u32 {
+        key_group(hash, self.encoded.backend.groups)
+    }
+
+    /// A loaded value to change it, with the log of its rows.
+    #[inline]
+    pub fn get_with_rows(&mut self, slot: EntryIndex) -> (&mut V, GroupRows<'_>) {
+        self.get_mut(slot);
+        let log = GroupRows {
+            group: self.key_group(slot),
+            row_bytes_min: self.encoded.backend.chunk_sizes.logged_row_bytes_min,
+            store: &mut self.encoded.store,
+        };
+        (&mut self.working.entries.get_mut(slot).value, log)
+    }
+
+    /// Replaces a loaded value by the default, and releases its rows.
+    pub fn take(&mut self, slot: EntryIndex) -> V {
+        let (value, mut log) = self.get_with_rows(slot);
+        value.visit_logged(&mut |row| log.release(StateRow::Logged(row)));
+        std::mem::take(value)
+    }
+
+    /// A loaded value with all its rows inline.
+    pub fn get_inlined(&mut self, slot: EntryIndex) -> Result<Cow<'_, V>, StateError> {
+        if !V::LOGS_ROWS {
+            return Ok(Cow::Borrowed(self.get(slot)));
+        }
+        let (mut value, group) = (self.get(slot).clone(), self.key_group(slot));
+        value.inline_rows(&mut |row| Ok(self.encoded.store.logged_row(group, row)?.to_vec()))?;
+        Ok(Cow::Owned(value))
+    }
+
+    /// Whether logged rows may still be in snapshot storage, so that [`Self::fetch_rows`] saves a request for each.
+    #[must_use]
+    pub fn is_loading(&self) -> bool {
+        self.encoded.store.is_loading()
+    }
+
+    /// Fetches those logged rows of loaded values from snapshot storage that `is_wanted` accepts, all at once.
+    pub fn fetch_rows(
+        &mut self,
+        slots: &[EntryIndex],
+        is_wanted: impl Fn(RowRef) -> bool,
+    ) -> Result<(), StateError> {
+        let mut wanted = Vec::new();
+        for slot in slots.iter().collect::<BTreeSet<_>>() {
+            let group = self.key_group(*slot);
+            self.get(*slot)
+                .visit_logged(&mut |row| wanted.extend(is_wanted(row).then_some((group, row))));
+        }
+        self.encoded.store.fetch_pages(wanted.into_iter())
+    }
+
+    pub(super) fn store_mut(&mut self) -> &mut RecordStore {
+        &mut self.encoded.store
+    }
+
     /// Ends a batch: slots are void afterwards.
     pub fn end_batch(&mut self) -> Result<(), StateError> {
         self.is_in_batch = false;
@@ -338,7 +432,10 @@ impl<V: StateValue> StateTable<V> {
             // Faster than keys come, or expired ones would pile up in the spill store.
             self.encoded.store.sweep(2 * self.working.open.len())?;
         }
-        // With a spill store, the store's segments have the other half.
+        if V::LOGS_ROWS {
+            self.encoded.store.spill_pages()?;
+        }
+        // With a spill store, the store's segments and pages have the other half.
         let budget = self.encoded.store.memory_bytes_max().map(|bytes| bytes / 2);
         let measures_all = budget.is_some() || self.encoded.backend.memory.measures_batch();
         self.working.close(&mut self.encoded.store, measures_all);
@@ -427,7 +524,11 @@ impl<V: StateValue> KeyedState for StateTable<V> {
     }
 
     fn maintain(&mut self, now_ms: u64) -> Result<Option<Duration>, StateError> {
+        let before_ms = self.encoded.clock_ms;
         self.encoded.tick(now_ms);
+        if V::LOGS_ROWS {
+            collect::queue_expiring(&mut self.encoded, before_ms);
+        }
         if !self.is_in_batch {
             let table = &mut self.encoded;
             table.store.expire(table.expired_ms());
@@ -439,9 +540,13 @@ impl<V: StateValue> KeyedState for StateTable<V> {
                 table.store.sweep(BATCH_ROWS)?;
                 self.expire_chunked()?;
             }
+            if V::LOGS_ROWS {
+                collect::collect_due(&self.working, &mut self.encoded)?;
+            }
             self.shrink(now_ms)?;
         }
-        Ok(if self.encoded.store.needs_maintenance() {
+        let store = &self.encoded.store;
+        Ok(if store.needs_maintenance() || store.rows.has_due() {
             Some(MAINTAIN_EVERY)
         } else if self.expires() {
             Some(SWEEP_EVERY)

@@ -3,13 +3,15 @@
 
 mod bundled;
 mod chunked;
+mod row_log;
 mod standby;
 
 use crate::engine::{WrittenKeyed, write_table};
 use crate::keys::canonical::KeyBatch;
 use crate::state::bytes::{StateReader, StateWriter};
 use crate::state::retained::{RetainedState, StateOwner};
-use crate::state::table::{SmallBytes, StateTable, StateValue};
+use crate::state::row_log::{GroupRows, RowRef, StateRow};
+use crate::state::table::{ReadRow, SmallBytes, StateTable, StateValue};
 use crate::state::values::changes::{ChangeWriter, Incremental};
 use crate::state::values::logged::LoggedTree;
 use crate::state::{KeyedCapture, KeyedState, RestoredState, StateBackend, StateError, StoredTable};
@@ -26,13 +28,15 @@ use std::sync::atomic::Ordering;
 
 const GROUPS: u32 = 16;
 
-/// It is empty without `bytes`.
+/// It is empty without `bytes`, which may be in the row log.
 #[derive(Debug, Clone, Default)]
 struct Value {
     bytes: Vec<u8>,
     due_ms: Option<i64>,
     outlives_ttl: bool,
     rows: LoggedTree<SmallBytes>,
+    is_loggable: bool,
+    logged: Option<RowRef>,
 }
 
 impl PartialEq for Value {
@@ -46,13 +50,17 @@ impl Value {
     fn encode_fields(&self, out: &mut StateWriter) {
         out.bytes(&self.bytes);
         out.time(self.due_ms);
-        out.u8(u8::from(self.outlives_ttl));
+        out.u8(u8::from(self.outlives_ttl) | u8::from(self.logged.is_some()) << 1);
+        out.out.extend(self.logged.iter().flat_map(|row| row.to_bytes()));
     }
 
     fn decode_fields(&mut self, from: &mut StateReader<'_>) -> Result<(), StateError> {
         self.bytes = from.bytes()?.to_vec();
         self.due_ms = from.time()?;
-        self.outlives_ttl = from.u8()? != 0;
+        let bits = from.u8()?;
+        self.outlives_ttl = bits & 1 != 0;
+        let reference = from.take(usize::from(bits >> 1) * RowRef::BYTES)?;
+        self.logged = reference.first_chunk().map(RowRef::from_bytes);
         Ok(())
     }
 }
@@ -70,8 +78,29 @@ impl Incremental for Value {
 }
 
 impl StateValue for Value {
+    const LOGS_ROWS: bool = true;
+
+    fn log_rows(&mut self, log: &mut GroupRows<'_>) {
+        if self.is_loggable
+            && let StateRow::Logged(row) = log.keep(StateRow::Inline(&self.bytes))
+        {
+            (self.bytes, self.logged) = (Vec::new(), Some(row));
+        }
+    }
+
+    fn visit_logged(&self, visit: &mut dyn FnMut(RowRef)) {
+        self.logged.into_iter().for_each(visit);
+    }
+
+    fn inline_rows(&mut self, read: ReadRow<'_>) -> Result<(), StateError> {
+        if let Some(row) = self.logged.take() {
+            self.bytes = read(row)?;
+        }
+        Ok(())
+    }
+
     fn is_empty(&self) -> bool {
-        self.bytes.is_empty()
+        self.bytes.is_empty() && self.logged.is_none()
     }
 
     fn heap_bytes(&self) -> usize {
@@ -121,6 +150,8 @@ struct Subject {
     ttl_ms: Option<i64>,
     /// Whether values outlive the TTL, from the next attempt on.
     may_outlive: bool,
+    /// Whether the values that [`Self::update`] sets may go to the row log.
+    logs_rows: bool,
     objects: Arc<InMemoryObjects>,
     now_ms: u64,
     checkpoints: u64,
@@ -165,6 +196,7 @@ impl Subject {
             backend,
             ttl_ms,
             may_outlive: false,
+            logs_rows: false,
             objects: Arc::default(),
             now_ms: 0,
             checkpoints: 0,
@@ -189,9 +221,14 @@ impl Subject {
     /// Checks each key's value, and sets it to `value` if there is one.
     fn update(&mut self, keys: &[u32], value: Option<&Value>) {
         for (key, slot) in keys.iter().zip(self.table.load(&batch(keys)).unwrap()) {
-            assert_eq!(*self.table.get(slot), self.expected(*key), "key {key}");
+            let expected = self.expected(*key);
+            assert_eq!(*self.table.get_inlined(slot).unwrap(), expected, "key {key}");
             if let Some(value) = value {
-                *self.table.get_mut(slot) = value.clone();
+                self.table.take(slot);
+                *self.table.get_mut(slot) = Value {
+                    is_loggable: self.logs_rows,
+                    ..value.clone()
+                };
                 self.model
                     .values
                     .insert(*key, (value.clone(), self.model.clock_ms));
@@ -207,7 +244,7 @@ impl Subject {
         let mut fired = Vec::new();
         while self.table.is_due(time_ms) {
             for slot in self.table.load_due(time_ms).unwrap() {
-                if !std::mem::take(self.table.get_mut(slot)).is_empty() {
+                if !self.table.take(slot).is_empty() {
                     fired.push(u32::from_le_bytes(self.table.key(slot).try_into().unwrap()));
                 }
             }

@@ -13,12 +13,13 @@ use crate::state::StateError;
 use crate::state::bytes::{StateReader, StateWriter};
 use crate::state::encoded::EncodedTable;
 use crate::state::layouts::{self, Layouts};
+use crate::state::row_log::GroupRows;
 use crate::state::store::RecordStore;
 use crate::state::store::record::{
     self, CHUNK_MARK, HEAD_MARK, NEVER_EXPIRES, StateRecord, group_at, position,
 };
 use crate::state::store::segment::Segment;
-use holdfast_common::keygroup::key_hash;
+use holdfast_common::keygroup::{key_group, key_hash};
 use holdfast_common::short_copy::append;
 use prefetch_index::prefetch_index;
 use std::slice::from_ref;
@@ -79,11 +80,10 @@ impl<V: StateValue> CachedEntry<V> {
     }
 
     /// The same for a value whose pieces are all read.
-    fn decode_split(&mut self, split: &SplitValue, layouts: &Layouts<V>) -> Result<(), StateError> {
+    fn decode_split(&mut self, split: &SplitValue) -> Result<u16, StateError> {
         let (version, encoding) = layouts::take_version(split.checked_encoding()?);
         self.set_split(split);
-        self.decode_value(StateReader::new(encoding))?;
-        layouts.upgrade(&mut self.value, version)
+        self.decode_value(StateReader::new(encoding)).map(|()| version)
     }
 
     fn set_split(&mut self, split: &SplitValue) {
@@ -175,6 +175,21 @@ pub(super) fn due_of<V: StateValue>(value: &[u8]) -> Result<Option<i64>, StateEr
     let mut entry = CachedEntry::<V>::default();
     entry.decode(value)?;
     Ok(Some(entry.timer_ms).filter(|due_ms| *due_ms != NEVER))
+}
+
+/// The entries that were read in an earlier layout, each with its version.
+struct OutdatedEntries {
+    current: u16,
+    entries: Vec<(EntryIndex, u16)>,
+}
+
+impl OutdatedEntries {
+    #[inline]
+    fn check(&mut self, slot: EntryIndex, version: u16) {
+        if version != self.current {
+            self.entries.push((slot, version));
+        }
+    }
 }
 
 /// The cache of one table's decoded values.
@@ -282,6 +297,10 @@ impl<V: StateValue> WorkingSet<V> {
         let wanted: Vec<(u64, &[u8])> = slots.iter().map(with_hash).collect();
         let mut heads = Vec::new();
         let mut splits = Vec::new();
+        let mut outdated = OutdatedEntries {
+            current: self.layouts.version,
+            entries: Vec::new(),
+        };
         let expired_ms = table.expired_ms();
         table
             .store
@@ -296,7 +315,7 @@ impl<V: StateValue> WorkingSet<V> {
                             }
                             // Its bytes are in the processor's cache now.
                             if split.changed_ms > expired_ms && split.is_complete() {
-                                entry.decode_split(&split, &self.layouts)?;
+                                outdated.check(slots[at], entry.decode_split(&split)?);
                                 self.splits.insert(&entry.key, split);
                                 return Ok(());
                             }
@@ -306,16 +325,49 @@ impl<V: StateValue> WorkingSet<V> {
                     }
                     return Ok(());
                 }
-                let version = entry.decode(value)?;
-                self.layouts.upgrade(&mut entry.value, version)
+                outdated.check(slots[at], entry.decode(value)?);
+                Ok(())
             })?;
         if !splits.is_empty() {
-            self.read_split(splits, table)?;
+            self.read_split(splits, table, &mut outdated)?;
         }
-        if heads.is_empty() {
+        if !heads.is_empty() {
+            self.read_chunked(heads, table, &mut outdated)?;
+        }
+        if outdated.entries.is_empty() {
             return Ok(());
         }
-        self.read_chunked(heads, table)
+        self.upgrade(&outdated.entries, table)
+    }
+
+    /// Converts values to the current layout. Their logged rows have an earlier layout too, so the values take them back.
+    #[cold]
+    fn upgrade(
+        &mut self,
+        outdated: &[(EntryIndex, u16)],
+        table: &mut EncodedTable,
+    ) -> Result<(), StateError> {
+        let mut logged = Vec::new();
+        for (slot, _) in outdated.iter().filter(|_| V::LOGS_ROWS) {
+            let entry = self.entries.get_mut(*slot);
+            // The rows of an expired value may be gone.
+            if entry.changed_ms <= table.expired_ms() {
+                (entry.value, entry.is_dirty) = (V::default(), true);
+            }
+            let group = key_group(entry.hash, table.backend.groups);
+            entry.value.visit_logged(&mut |row| logged.push((group, row)));
+        }
+        table.store.fetch_pages(logged.into_iter())?;
+        for (slot, version) in outdated {
+            let entry = self.entries.get_mut(*slot);
+            let group = key_group(entry.hash, table.backend.groups);
+            entry.value.inline_rows(&mut |row| {
+                table.store.rows.release(group, row);
+                Ok(table.store.logged_row(group, row)?.to_vec())
+            })?;
+            self.layouts.upgrade(&mut entry.value, *version)?;
+        }
+        Ok(())
     }
 
     /// Gives entries the values of their pieces. One that has expired stays empty, and the next flush deletes its pieces.
@@ -324,6 +376,7 @@ impl<V: StateValue> WorkingSet<V> {
         &mut self,
         mut splits: Vec<(EntryIndex, SplitValue)>,
         table: &mut EncodedTable,
+        outdated: &mut OutdatedEntries,
     ) -> Result<(), StateError> {
         let expired_ms = table.expired_ms();
         let live = splits
@@ -340,7 +393,7 @@ impl<V: StateValue> WorkingSet<V> {
                 entry.is_dirty = true;
                 entry.set_split(&split);
             } else {
-                entry.decode_split(&split, &self.layouts)?;
+                outdated.check(slot, entry.decode_split(&split)?);
             }
             self.splits.insert(&entry.key, split);
         }
@@ -353,6 +406,7 @@ impl<V: StateValue> WorkingSet<V> {
         &mut self,
         heads: Vec<(EntryIndex, ValueHead)>,
         table: &mut EncodedTable,
+        outdated: &mut OutdatedEntries,
     ) -> Result<(), StateError> {
         let expired_ms = table.expired_ms();
         let live = heads.iter().filter(|(_, head)| head.changed_ms > expired_ms);
@@ -366,7 +420,7 @@ impl<V: StateValue> WorkingSet<V> {
             } else {
                 entry.value = chunks.take_value(&entry.key, &head)?;
                 entry.timer_ms = entry.due_ms();
-                self.layouts.upgrade(&mut entry.value, head.version)?;
+                outdated.check(slot, head.version);
             }
             entry.changed_ms = head.changed_ms;
             entry.is_chunked = true;
@@ -435,6 +489,7 @@ impl<V: StateValue> WorkingSet<V> {
         debug_assert!(self.open.is_empty(), "changes are written inside a batch");
         let order = self.take_dirty(table.backend.groups);
         let mut encoded = EncodedChanges::new(table, self.layouts.version, is_evicting);
+        let row_bytes_min = table.backend.chunk_sizes.logged_row_bytes_min;
         let store = &mut table.store;
         for same in order.chunk_by(|a, b| group_at(a.0) == group_at(b.0)) {
             for some in same.chunks(FETCHED_TOGETHER) {
@@ -443,6 +498,15 @@ impl<V: StateValue> WorkingSet<V> {
                 entries.clone().for_each(|entry| entry.value.prefetch());
                 entries.for_each(|entry| entry.value.prefetch_rows());
                 for (_, slot) in some {
+                    let entry = self.entries.get_mut(*slot);
+                    // Moving the rows of a chunked value would cost its size, and it writes only its changes anyway.
+                    if V::LOGS_ROWS && !entry.is_chunked {
+                        entry.value.log_rows(&mut GroupRows {
+                            store,
+                            group: group_at(same[0].0),
+                            row_bytes_min,
+                        });
+                    }
                     self.encode(*slot, &mut encoded);
                 }
             }
@@ -450,6 +514,20 @@ impl<V: StateValue> WorkingSet<V> {
             store.push(group_at(same[0].0), encoded.take_segment()?)?;
         }
         Ok(())
+    }
+
+    /// The entries whose values the store does not have, between batches.
+    pub fn dirty_entries(&self) -> impl Iterator<Item = &CachedEntry<V>> {
+        debug_assert!(self.open.is_empty(), "changes are read inside a batch");
+        let words = (0..).step_by(64).zip(&self.dirty).filter(|(_, word)| **word != 0);
+        let slots = words.flat_map(|(first, word): (EntryIndex, &u64)| {
+            (0..64)
+                .filter(move |bit| word >> bit & 1 != 0)
+                .map(move |bit| first + bit)
+        });
+        slots
+            .map(|slot| self.entries.get(slot))
+            .filter(|entry| entry.is_dirty)
     }
 
     /// The position and slot of each changed value, in the order of records.

@@ -9,6 +9,7 @@ use crate::state::bytes::{StateReader, StateWriter};
 use holdfast_common::keygroup::key_hash;
 use std::cmp::Ordering;
 use std::collections::BTreeSet;
+use std::convert::Infallible;
 
 /// Items that are compared one by one. Beyond them a search uses the hash index.
 const SCANNED_MAX: usize = 16;
@@ -20,6 +21,11 @@ pub trait SequencedItem: StoredItem {
 
     /// All its bytes, which distinguish it from other items.
     fn bytes(&self) -> &[u8];
+
+    /// Equal items have the same one.
+    fn value_hash(&self) -> u64 {
+        key_hash(self.bytes())
+    }
 }
 
 /// Where an item goes among those that tie with it.
@@ -164,7 +170,7 @@ impl<T: SequencedItem> Sequenced<T> {
                 Ties::First => -hashes.inserted,
                 Ties::Last => hashes.inserted,
             };
-            hashes.entries.insert((key_hash(item.bytes()), number));
+            hashes.entries.insert((item.value_hash(), number));
         }
         self.items.insert(index, NumberedItem { item, number });
     }
@@ -177,6 +183,11 @@ impl<T: SequencedItem> Sequenced<T> {
         self.index = None;
     }
 
+    /// Changes the form of the item at an index, but neither its order nor its hash.
+    pub fn reshape(&mut self, index: usize, change: impl FnOnce(&mut T)) {
+        self.items.update(index, |numbered| change(&mut numbered.item));
+    }
+
     /// Appends an item that sorts before no other.
     pub fn push(&mut self, item: T) {
         self.insert(self.len(), item, Ties::Last);
@@ -186,37 +197,53 @@ impl<T: SequencedItem> Sequenced<T> {
     pub fn remove(&mut self, index: usize) -> T {
         let NumberedItem { item, number } = self.items.remove(index);
         if let Some(hashes) = &mut self.index {
-            hashes.entries.remove(&(key_hash(item.bytes()), number));
+            hashes.entries.remove(&(item.value_hash(), number));
         }
         item
     }
 
     /// The index of the first item with this order and these bytes.
     pub fn find(&mut self, order: &[u8], bytes: &[u8]) -> Option<usize> {
+        let is_it = |item: &T| Ok::<_, Infallible>(item.bytes() == bytes);
+        let Ok(found) = self.find_by(order, || key_hash(bytes), is_it);
+        found
+    }
+
+    /// The index of the first item with this order that `is_it` accepts. Such items have the [hash](SequencedItem::value_hash).
+    ///
+    /// # Errors
+    /// Those of `is_it`.
+    pub fn find_by<E>(
+        &mut self,
+        order: &[u8],
+        hash: impl FnOnce() -> u64,
+        mut is_it: impl FnMut(&T) -> Result<bool, E>,
+    ) -> Result<Option<usize>, E> {
         if self.index.is_none() {
             let first = self.index_for(order, Ties::First);
             let ties = self.iter_from(first).take_while(|item| item.order() == order);
             let mut scanned = 0;
             for item in ties.take(SCANNED_MAX) {
-                if item.bytes() == bytes {
-                    return Some(first + scanned);
+                if is_it(item)? {
+                    return Ok(Some(first + scanned));
                 }
                 scanned += 1;
             }
             if scanned < SCANNED_MAX {
-                return None;
+                return Ok(None);
             }
         }
         let hashes = self.index.get_or_insert_with(|| build_index(&mut self.items));
-        let (items, hash) = (&self.items, key_hash(bytes));
-        let mut candidates = hashes.entries.range((hash, i64::MIN)..=(hash, i64::MAX));
-        candidates.find_map(|(_, wanted)| {
+        let (items, hash) = (&self.items, hash());
+        for (_, wanted) in hashes.entries.range((hash, i64::MIN)..=(hash, i64::MAX)) {
             let index = items.partition_point(|known| (known.item.order(), known.number) < (order, *wanted));
-            items
-                .get(index)
-                .filter(|known| known.item.bytes() == bytes)
-                .map(|_| index)
-        })
+            if let Some(known) = items.get(index).filter(|known| known.item.order() == order)
+                && is_it(&known.item)?
+            {
+                return Ok(Some(index));
+            }
+        }
+        Ok(None)
     }
 
     /// Appends the number of items, and then the items.
@@ -238,7 +265,7 @@ fn build_index<T: SequencedItem>(items: &mut LoggedTree<NumberedItem<T>>) -> Box
     let mut entries: Vec<(u64, i64)> = Vec::with_capacity(items.len());
     items.update_unstored(|numbered| {
         numbered.number = entries.len() as i64;
-        entries.push((key_hash(numbered.item.bytes()), numbered.number));
+        entries.push((numbered.item.value_hash(), numbered.number));
     });
     Box::new(HashIndex {
         inserted: entries.len() as i64,

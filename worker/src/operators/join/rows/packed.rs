@@ -3,6 +3,7 @@
 //! ```text
 //! side = rows  [bytes in memory  row+]
 //! row  = length of the rest  pairs ^ before  time ^ before  cells (u8)  (cell ^ before)*  the rest of the row
+//!      | length of the row   pairs ^ before  time ^ before  IN_LOG (u8)  place ^ before  hash (u32)
 //! ```
 //!
 //! Numbers are [trimmed](StateWriter::trimmed). A *cell* is a byte 1 and eight more at the start of a row, as integers and times
@@ -10,13 +11,16 @@
 //! the row before, such as the key. A new partner of all rows changes the count of only the first. No row grows, whatever its
 //! columns are.
 
-use super::{HEAD, PAIRS_MASK, SideRows, row_head};
+use super::{HEAD, PAIRS_MASK, SideRows, put_row, row_head};
 use crate::state::StateError;
 use crate::state::bytes::{StateReader, StateWriter};
+use crate::state::row_log::{RowRef, StateRow};
 use holdfast_common::short_copy::{append, copy};
 
 const CELL_BYTES: usize = 9;
 const CELLS_MAX: usize = 16;
+/// Stands for the number of cells in a reference to the row log.
+const IN_LOG: u8 = u8::MAX;
 /// The first byte of a value that is not NULL.
 const PRESENT: u8 = 1;
 /// By so much the numbers before a row's cells may exceed its [`HEAD`] in memory.
@@ -55,20 +59,36 @@ impl SideRows {
         let mut pairs_before = 0_u32;
         let mut time_before_ms = 0_i64;
         let mut cells_before = [0_u64; CELLS_MAX];
+        let mut place_before = 0_u64;
         let mut rows = 0_u32;
         let mut offset = 0;
         while let Some(kept) = self.at(offset) {
             offset = kept.next;
             rows += 1;
-            let (cells, _) = kept.row.as_chunks::<CELL_BYTES>();
+            let row = match kept.row {
+                StateRow::Inline(row) => row,
+                StateRow::Logged(_) => &[],
+            };
+            let (cells, _) = row.as_chunks::<CELL_BYTES>();
             let present = cells.iter().take(CELLS_MAX).take_while(|cell| cell[0] == PRESENT);
             let count = present.count();
-            let rest = &kept.row[count * CELL_BYTES..];
-            end = put_trimmed(packed, end, rest.len() as u64);
+            let rest = &row[count * CELL_BYTES..];
+            end = put_trimmed(packed, end, (kept.row.row_bytes() - count * CELL_BYTES) as u64);
             end = put_trimmed(packed, end, (kept.pairs ^ pairs_before).into());
             pairs_before = kept.pairs;
             end = put_trimmed(packed, end, (kept.time_ms ^ time_before_ms).cast_unsigned());
             time_before_ms = kept.time_ms;
+            if let StateRow::Logged(row) = kept.row {
+                packed[end] = IN_LOG;
+                end = put_trimmed(
+                    packed,
+                    end + 1,
+                    row.place ^ std::mem::replace(&mut place_before, row.place),
+                );
+                packed[end..][..size_of::<u32>()].copy_from_slice(&row.hash.to_le_bytes());
+                end += size_of::<u32>();
+                continue;
+            }
             packed[end] = count as u8;
             end += 1;
             for ([_, cell @ ..], before) in cells[..count].iter().zip(&mut cells_before) {
@@ -94,15 +114,30 @@ impl SideRows {
         let mut pairs = 0_u64;
         let mut time_ms = 0_i64;
         let mut cells = [0_u64; CELLS_MAX];
+        let mut place = 0_u64;
         for _ in 0..len {
             let rest_bytes = from.trimmed()? as usize;
             pairs ^= from.trimmed()?;
             time_ms ^= from.trimmed()?.cast_signed();
             let count = usize::from(from.u8()?);
-            if count > CELLS_MAX || pairs > u64::from(PAIRS_MASK) || rest_bytes > from.remaining() {
+            if pairs > u64::from(PAIRS_MASK) {
                 return Err(corrupt());
             }
-            bytes.extend_from_slice(&row_head(count * CELL_BYTES + rest_bytes, pairs as u32, time_ms));
+            if count == usize::from(IN_LOG) {
+                place ^= from.trimmed()?;
+                let row = RowRef {
+                    place,
+                    len: u32::try_from(rest_bytes).map_err(|_| corrupt())?,
+                    hash: from.u32()?,
+                };
+                put_row(&mut bytes, StateRow::Logged(row), pairs as u32, time_ms);
+                continue;
+            }
+            if count > CELLS_MAX || rest_bytes > from.remaining() {
+                return Err(corrupt());
+            }
+            let row_bytes = (count * CELL_BYTES + rest_bytes) as u32;
+            bytes.extend_from_slice(&row_head(row_bytes, pairs as u32, time_ms));
             for cell in &mut cells[..count] {
                 *cell ^= from.trimmed()?;
                 bytes.push(PRESENT);
@@ -123,6 +158,7 @@ mod tests {
     #![allow(clippy::unwrap_used)]
     use super::super::KeyRows;
     use super::*;
+    use crate::state::row_log::TestRowLog;
     use crate::state::table::StateValue;
     use proptest::prelude::*;
 
@@ -132,9 +168,9 @@ mod tests {
         out.out
     }
 
-    fn listed(side: &SideRows) -> Vec<(Vec<u8>, u32, i64)> {
+    fn listed(side: &SideRows) -> Vec<(StateRow<'_>, u32, i64)> {
         side.iter()
-            .map(|kept| (kept.row.to_vec(), kept.pairs, kept.time_ms))
+            .map(|kept| (kept.row, kept.pairs, kept.time_ms))
             .collect()
     }
 
@@ -146,13 +182,36 @@ mod tests {
     #[test]
     fn the_stored_bytes_have_no_repeated_key_and_no_unused_time() {
         let mut rows = KeyRows::default();
-        rows.sides[1].push(&integers(&[0x0102, 7]), 0, 0);
-        rows.sides[1].push(&[integers(&[0x0102, 6]), vec![0]].concat(), 3, 0);
+        rows.sides[1].push(StateRow::Inline(&integers(&[0x0102, 7])), 0, 0);
+        rows.sides[1].push(
+            StateRow::Inline(&[integers(&[0x0102, 6]), vec![0]].concat()),
+            3,
+            0,
+        );
         let first = [0, 0, 0, 2, 2, 2, 1, 1, 7];
         let second = [1, 1, 1, 3, 0, 2, 0, 1, 1, 0];
         assert_eq!(
             packed(&rows),
             [&[2, 0, 1, 2, 1, 69][..], &first, &second].concat()
+        );
+    }
+
+    #[test]
+    fn the_stored_bytes_of_references_are_those_of_the_format() {
+        let mut rows = KeyRows::default();
+        for place in [0x0003_0100, 0x0003_0164] {
+            let row = RowRef {
+                place,
+                len: 100,
+                hash: 7,
+            };
+            rows.sides[0].push(StateRow::Logged(row), 0, 0);
+        }
+        let first = [1, 100, 0, 0, 255, 3, 0, 1, 3, 7, 0, 0, 0];
+        let second = [1, 100, 0, 0, 255, 1, 100, 7, 0, 0, 0];
+        assert_eq!(
+            packed(&rows),
+            [&[2, 1, 2, 1, 64][..], &first, &second, &[0]].concat()
         );
     }
 
@@ -164,7 +223,7 @@ mod tests {
                 (
                     prop::collection::vec(prop_oneof![-2..300_i64, any::<i64>()], 0..20),
                     prop::collection::vec(0..3_u8, 0..30),
-                    (0..2_usize, 1..1000_u32, any::<i64>(), prop::bool::weighted(0.2)),
+                    (0..2_usize, 1..1000_u32, any::<i64>(), prop::bool::weighted(0.2), any::<Option<(u64, u32, u32)>>()),
                 ),
                 0..40,
             ),
@@ -172,13 +231,15 @@ mod tests {
             cut in any::<prop::sample::Index>(),
         ) {
             let mut rows = KeyRows { due_ms, ..KeyRows::default() };
-            for (values, rest, (side, pairs, time_ms, goes)) in pushed {
+            for (values, rest, (side, pairs, time_ms, goes, logged)) in pushed {
                 let side = &mut rows.sides[side];
                 let offset = side.bytes.len();
-                side.push(&[integers(&values), rest].concat(), pairs, time_ms);
+                let row = [integers(&values), rest].concat();
+                let logged = logged.map(|(place, len, hash)| StateRow::Logged(RowRef { place, len, hash }));
+                side.push(logged.unwrap_or(StateRow::Inline(&row)), pairs, time_ms);
                 side.count_all(true);
                 if goes {
-                    side.discard(offset);
+                    side.discard(offset, &mut TestRowLog::default().rows());
                 }
             }
             let bytes = packed(&rows);

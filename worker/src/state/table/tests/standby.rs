@@ -163,9 +163,11 @@ proptest! {
         spill_memory in prop_oneof![Just(None), Just(Some(0)), Just(Some(20_000))],
         ttl_ms in prop::option::of(Just(3000_i64)),
         chunk_sizes in prop::sample::select(vec![ChunkSizes::WHOLE, ChunkSizes::TINY, ChunkSizes::TINY_PIECES]),
+        logs_rows: bool,
     ) {
         let mut subject = Subject::filled(KEYS, spill_memory, ttl_ms);
         subject.backend.chunk_sizes = chunk_sizes;
+        subject.logs_rows = logs_rows;
         subject.restart(true).unwrap();
         let (mut standby, mut older) = (StandbyWorker::new(), None);
         for step in steps {

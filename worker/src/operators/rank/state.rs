@@ -1,0 +1,225 @@
+//! The rows that a Top-N keeps for one key. Of a wide row it may keep only its order and a reference to the row log.
+
+use crate::operators::conversions::RowConversion;
+use crate::state::StateError;
+use crate::state::bytes::{StateReader, StateWriter};
+use crate::state::row_log::{GroupRows, RowRef, StateRow};
+use crate::state::table::{ReadRow, StateValue};
+use crate::state::values::changes::{ChangeWriter, Incremental};
+use crate::state::values::inline_bytes::InlineBytes;
+use crate::state::values::logged::StoredItem;
+use crate::state::values::sequenced::{Sequenced, SequencedItem};
+use std::ops::Range;
+
+/// The rows of a usual Top-N.
+const PREFETCHED_ROWS: usize = 10;
+/// Is stored in the place of a row's length where a reference follows.
+const LOGGED: u32 = u32::MAX;
+
+/// The rows of one key, the best first.
+#[derive(Clone, Default)]
+pub(super) struct RankState {
+    pub rows: Sequenced<RankedRow>,
+    /// When the rows are final.
+    pub due_ms: Option<i64>,
+    /// The first row in time was emitted.
+    pub is_done: bool,
+}
+
+/// Bytes that sort as the row does, then the row or its reference.
+#[derive(Clone, Default)]
+pub(super) struct RankedRow {
+    /// A row of a few numbers needs no allocation.
+    bytes: InlineBytes<46>,
+    order_len: u32,
+    is_logged: bool,
+}
+
+impl SequencedItem for RankedRow {
+    #[inline]
+    fn order(&self) -> &[u8] {
+        &self.bytes[..self.order_len as usize]
+    }
+
+    #[inline]
+    fn bytes(&self) -> &[u8] {
+        &self.bytes
+    }
+
+    fn value_hash(&self) -> u64 {
+        self.row().hash().into()
+    }
+}
+
+impl StoredItem for RankedRow {
+    #[inline]
+    fn heap_bytes(&self) -> usize {
+        self.bytes.heap_bytes()
+    }
+
+    #[inline(always)]
+    fn encode(&self, out: &mut StateWriter) {
+        out.bytes(self.order());
+        match self.row() {
+            StateRow::Inline(row) => out.bytes(row),
+            StateRow::Logged(row) => {
+                out.u32(LOGGED);
+                out.out.extend_from_slice(&row.to_bytes());
+            }
+        }
+    }
+
+    #[inline(always)]
+    fn decode(from: &mut StateReader<'_>) -> Result<Self, StateError> {
+        let order = from.bytes()?;
+        let len = from.u32()?;
+        let is_logged = len == LOGGED;
+        let mut row = Self::new(
+            order,
+            from.take(if is_logged { RowRef::BYTES } else { len as usize })?,
+        );
+        row.is_logged = is_logged;
+        Ok(row)
+    }
+}
+
+impl RankedRow {
+    #[inline(always)]
+    pub fn new(order: &[u8], row: &[u8]) -> Self {
+        let mut new = Self::default();
+        new.set(order, row);
+        new
+    }
+
+    #[inline(always)]
+    pub fn set(&mut self, order: &[u8], row: &[u8]) {
+        self.bytes.set(order, row);
+        self.order_len = order.len() as u32;
+        self.is_logged = false;
+    }
+
+    #[inline(always)]
+    pub fn row(&self) -> StateRow<'_> {
+        let row = &self.bytes[self.order_len as usize..];
+        match row.first_chunk().filter(|_| self.is_logged) {
+            Some(reference) => StateRow::Logged(RowRef::from_bytes(reference)),
+            None => StateRow::Inline(row),
+        }
+    }
+
+    fn log(&mut self, log: &mut GroupRows<'_>) {
+        if let StateRow::Logged(row) = log.keep(self.row()) {
+            *self = Self::new(self.order(), &row.to_bytes());
+            self.is_logged = true;
+        }
+    }
+}
+
+impl RankState {
+    /// The rows with these indexes, each with its own.
+    pub fn rows_in<'a>(
+        &'a self,
+        indexes: &Range<usize>,
+    ) -> impl Iterator<Item = (usize, StateRow<'a>)> + use<'a> {
+        let rows = self.rows.iter().map(RankedRow::row);
+        rows.enumerate().take(indexes.end).skip(indexes.start)
+    }
+
+    pub fn convert(&mut self, conversion: &RowConversion) -> Result<(), StateError> {
+        for stored in std::mem::take(&mut self.rows).iter() {
+            let row = conversion.convert(stored.row().inlined()?)?;
+            self.rows.push(RankedRow::new(stored.order(), &row));
+        }
+        Ok(())
+    }
+}
+
+impl StateValue for RankState {
+    const LOGS_ROWS: bool = true;
+
+    fn log_rows(&mut self, log: &mut GroupRows<'_>) {
+        for index in 0..self.rows.len() {
+            if self
+                .rows
+                .get(index)
+                .is_some_and(|ranked| log.accepts(ranked.row()))
+            {
+                self.rows.reshape(index, |ranked| ranked.log(log));
+            }
+        }
+    }
+
+    fn visit_logged(&self, visit: &mut dyn FnMut(RowRef)) {
+        let rows = self.rows.iter();
+        rows.filter_map(|ranked| ranked.row().logged()).for_each(visit);
+    }
+
+    fn inline_rows(&mut self, read: ReadRow<'_>) -> Result<(), StateError> {
+        for index in 0..self.rows.len() {
+            if let Some(row) = self.rows.get(index).and_then(|ranked| ranked.row().logged()) {
+                let row = read(row)?;
+                self.rows
+                    .reshape(index, |ranked| *ranked = RankedRow::new(ranked.order(), &row));
+            }
+        }
+        Ok(())
+    }
+
+    fn is_empty(&self) -> bool {
+        self.rows.is_empty() && !self.is_done
+    }
+
+    fn heap_bytes(&self) -> usize {
+        self.rows.heap_bytes()
+    }
+
+    fn due_ms(&self) -> Option<i64> {
+        self.due_ms
+    }
+
+    fn prefetch(&self) {
+        self.rows.prefetch();
+    }
+
+    fn prefetch_rows(&self) {
+        for row in self.rows.iter().take(PREFETCHED_ROWS) {
+            row.bytes.prefetch();
+        }
+    }
+
+    fn encode(&self, out: &mut StateWriter) {
+        out.time(self.due_ms);
+        out.u8(u8::from(self.is_done));
+        self.rows.iter().for_each(|row| row.encode(out));
+    }
+
+    fn decode(from: &mut StateReader<'_>) -> Result<Self, StateError> {
+        let mut ranking = Self {
+            due_ms: from.time()?,
+            is_done: from.u8()? != 0,
+            ..Self::default()
+        };
+        while from.remaining() > 0 {
+            ranking.rows.push(RankedRow::decode(from)?);
+        }
+        Ok(ranking)
+    }
+
+    fn incremental(&mut self) -> Option<&mut dyn Incremental> {
+        Some(self)
+    }
+}
+
+impl Incremental for RankState {
+    fn encode_changes(&mut self, out: &mut ChangeWriter) {
+        out.time(self.due_ms);
+        out.u8(u8::from(self.is_done));
+        self.rows.encode_changes(out);
+    }
+
+    fn apply_changes(&mut self, from: &mut StateReader<'_>) -> Result<(), StateError> {
+        self.due_ms = from.time()?;
+        self.is_done = from.u8()? != 0;
+        self.rows.apply_changes(from)
+    }
+}
