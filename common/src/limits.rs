@@ -25,7 +25,7 @@ pub const CATALOG_BYTES_MAX: usize = 16 << 20;
 pub const CATALOG_DEFINITION_BYTES_MAX: usize = SQL_TEXT_BYTES_MAX / 4;
 /// Changes of the persistent catalogs whose idempotency keys are remembered: more than one script makes.
 pub const CATALOG_REQUESTS_MAX: usize = 2 * SCRIPT_JOBS_MAX;
-/// Brackets, CASEs and signs of a script inside one another, the statement itself included: as many as sqlparser follows.
+/// Brackets, CASEs and signs of a script inside one another, the statement itself included.
 pub const SQL_NESTING_MAX: usize = 50;
 /// Operators and brackets of a script without a comma between them. The parser makes a tree of them that can be as deep
 /// as they are many, and that has to fit into [`PLAN_STACK_BYTES`]; a CASE may still have thousands of branches.
@@ -36,7 +36,7 @@ pub const SQL_DEPTH_MAX: usize = 256;
 /// Depth of a query with everything that it reads: its views and subqueries, and in each the deepest expression. The
 /// optimizer puts them into one another, and workers evaluate the result on [`SLOT_STACK_BYTES`].
 pub const SQL_LEVELS_MAX: usize = 1000;
-/// Columns, constants and operators of a script, views counted wherever they are read and arguments as often as their
+/// Columns, constants and operators of a script, views counted wherever they are read and small arguments as often as their
 /// function needs them. No text has more of its own, and some hundred megabytes hold these.
 pub const SQL_PARTS_MAX: usize = SQL_TEXT_BYTES_MAX;
 /// Calls of scalar functions in Java and Python in one query. Each is an operator with an instance of its function in every

@@ -5,6 +5,7 @@
 //! just before a reported error are read again on their own, and the error that is furthest in the text counts.
 
 use super::dialect::FlinkDialect;
+use super::nesting::PARSER_LEVELS_MAX;
 use super::position::{parser_error, pos_of};
 use crate::error::{PlanError, PlanErrorKind, Pos};
 use holdfast_common::limits::{SQL_NESTING_MAX, SQL_RETRIES_MAX};
@@ -78,7 +79,9 @@ fn begins_construct(tokens: &[TokenWithSpan]) -> bool {
 fn error_of(tokens: &[TokenWithSpan], end: Pos) -> Option<PlanError> {
     let dialect = FlinkDialect::strict();
     dialect.allow(tokens.len() + SQL_RETRIES_MAX);
-    let mut parser = Parser::new(&dialect).with_tokens_with_locations(tokens.to_vec());
+    let mut parser = Parser::new(&dialect)
+        .with_recursion_limit(PARSER_LEVELS_MAX)
+        .with_tokens_with_locations(tokens.to_vec());
     let read = match parser.consume_token(&Token::LParen) {
         true => parser
             .parse_query()

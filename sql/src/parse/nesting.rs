@@ -13,6 +13,9 @@ use sqlparser::tokenizer::{Token, TokenWithSpan};
 /// that it cannot follow for the name of a column, and then complains about what comes next.
 const CONDITION_LEVELS: usize = 8;
 
+/// The recursion limit of the parser, which counts a subquery or an operator's bracket as two levels.
+pub(super) const PARSER_LEVELS_MAX: usize = 2 * SQL_NESTING_MAX;
+
 /// The tokens directly between two brackets, or outside of all.
 #[derive(Debug, Default)]
 struct NestingLevel {

@@ -61,7 +61,9 @@ fn read(text: &str, lines_before: u32, statements: &mut Vec<Statement>) -> Resul
         .rev()
         .find(|t| !matches!(t.token, Token::Whitespace(_) | Token::EOF))
         .map_or(Pos::default(), |t| pos_of(t.span.end));
-    let parser = Parser::new(&dialect).with_tokens_with_locations(tokens);
+    let parser = Parser::new(&dialect)
+        .with_recursion_limit(nesting::PARSER_LEVELS_MAX)
+        .with_tokens_with_locations(tokens);
     let mut script = ScriptParser {
         text,
         offsets: ByteOffsets {

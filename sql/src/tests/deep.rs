@@ -115,6 +115,13 @@ fn kinds() -> Vec<Kind> {
             let close = " END".repeat(n);
             format!("INSERT INTO ints SELECT {open}i{close} FROM t")
         }),
+        nested("subqueries", |n| {
+            format!(
+                "INSERT INTO ints SELECT i FROM {}t{}",
+                "(SELECT i FROM ".repeat(n),
+                ")".repeat(n)
+            )
+        }),
         nested("signs", |n| {
             format!("INSERT INTO ints SELECT {}i FROM t", "- ".repeat(n))
         }),
