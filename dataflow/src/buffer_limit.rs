@@ -65,14 +65,30 @@ impl BufferLimit {
         self.limit
     }
 
+    /// As [`Self::get`], while a write of `amount` has lasted for `elapsed`. Once that is too long, the server is at most as fast
+    /// as if the write ended now. Without this, a buffer would fill up at the speed that the server had before a slowdown.
+    pub fn while_writing(&self, amount: usize, elapsed: Duration) -> usize {
+        if elapsed <= self.allowed() {
+            return self.limit;
+        }
+        let in_time = amount as f64 * self.allowed().div_duration_f64(elapsed);
+        self.limit.min(in_time as usize).max(*self.bounds.start())
+    }
+
+    /// The time that a write may take.
+    fn allowed(&self) -> Duration {
+        self.target + self.latency * LATENCIES_PER_WRITE
+    }
+
     /// The server has taken `amount` in the time `took`.
     pub fn on_write(&mut self, amount: usize, took: Duration) {
         // Growing writes approach the target from below, also where most of their time is latency.
         if took > self.target * 3 / 4 {
             self.slow_writes_until_probe = self.slow_writes_until_probe.saturating_sub(1);
         }
-        let allowed = self.target + self.latency * LATENCIES_PER_WRITE;
-        let factor = allowed.div_duration_f64(took.max(Duration::from_micros(1)));
+        let factor = self
+            .allowed()
+            .div_duration_f64(took.max(Duration::from_micros(1)));
         let limit = if factor < 1.0 {
             let scaled = self.limit.clamp(amount, amount.saturating_mul(SMALL_WRITE_SCALE));
             self.limit.min((scaled as f64 * factor) as usize)

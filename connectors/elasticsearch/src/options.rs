@@ -65,7 +65,6 @@ impl ElasticsearchTable {
                 rows_max: actions,
                 bytes_max: bytes.min(REQUEST_BYTES_MAX) as usize,
                 flushes_max: 1,
-                debloats: false,
             },
             backoff,
             retries_max,

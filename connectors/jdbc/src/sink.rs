@@ -1,6 +1,6 @@
 //! The table as an asynchronous sink: its options, and rows as the texts that the database parses.
 
-use super::encode;
+use super::encode::ColumnEncoder;
 use super::flusher;
 use super::key_hash;
 use super::table::{self, JdbcTable};
@@ -18,6 +18,8 @@ use std::time::Duration;
 
 /// A buffer of this size is flushed whatever the options say.
 const BUFFER_BYTES_MAX: usize = 8 << 20;
+/// While the server is busy, a flush grows to so many rows. The fixed cost of a transaction is then about a tenth of a `COPY`.
+const BUFFER_ROWS_MAX: usize = 2 * BATCH_ROWS;
 /// A `DELETE` of all rows takes as long as the table is large.
 const TRUNCATE_TIMEOUT: Duration = Duration::from_secs(3600);
 const CONSTANT_KEY: &str = "another writer's keys may differ from the job's only in a constant or metadata, which is not \
@@ -47,10 +49,9 @@ impl JdbcSink {
             flush: FlushPolicy {
                 rows,
                 interval: (!interval.is_zero()).then_some(interval),
-                rows_max: rows.max(BATCH_ROWS),
+                rows_max: rows.max(BUFFER_ROWS_MAX),
                 bytes_max: BUFFER_BYTES_MAX,
                 flushes_max: 1,
-                debloats: true,
             },
             retries_max: options.value("sink.max-retries")?.unwrap_or(3),
             is_exclusive: options.value("sink.truncate.enabled")?,
@@ -113,15 +114,18 @@ impl AsyncTable for JdbcSink {
                 "{table} needs a PRIMARY KEY to accept updates"
             )));
         }
-        let mut text = Vec::new();
+        let encoders = rows
+            .columns()
+            .iter()
+            .map(|column| ColumnEncoder::new(column.as_ref(), table.remote.database.dialect));
+        let encoders: Result<Vec<_>, _> = encoders.collect();
+        let encoders = encoders.map_err(|e| ConnectorError::data(format!("{table}: {e}")).caused_by(e))?;
         for row in 0..rows.num_rows() {
-            for column in rows.columns() {
-                text.clear();
-                if column.is_valid(row) {
-                    encode::value(&mut text, column, row, table.remote.database.dialect)
-                        .map_err(|e| ConnectorError::data(format!("{table}: {e}")).caused_by(e))?;
+            for encoder in &encoders {
+                match encoder.is_null(row) {
+                    true => buffer.rows.push(None),
+                    false => buffer.rows.push_with(|text| encoder.write(text, row)),
                 }
-                buffer.rows.push(column.is_valid(row).then_some(&text));
             }
             let is_delete = matches!(kinds.get(row), Some(RowKind::UpdateBefore | RowKind::Delete));
             buffer.deletes.push(is_delete);

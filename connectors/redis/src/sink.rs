@@ -49,7 +49,6 @@ impl AsyncTable for RedisTable {
             rows_max: usize::MAX,
             bytes_max: PENDING_BYTES_MAX / (FLUSHES_MAX + 1),
             flushes_max: FLUSHES_MAX,
-            debloats: false,
         }
     }
 

@@ -27,6 +27,14 @@ impl TextRows {
         self.values.push(value.map(|_| start..self.text.len()));
     }
 
+    /// Adds the text that `write` appends as the next value.
+    #[inline]
+    pub fn push_with(&mut self, write: impl FnOnce(&mut Vec<u8>)) {
+        let start = self.text.len();
+        write(&mut self.text);
+        self.values.push(Some(start..self.text.len()));
+    }
+
     /// Removes all rows, and keeps their memory.
     pub fn clear(&mut self) {
         self.text.clear();

@@ -301,8 +301,8 @@ impl StreamTask {
         else {
             return Ok(StepOutcome::Busy);
         };
-        if let Some(debloater) = &mut self.debloater {
-            debloater.on_wait(reason);
+        if (self.debloater.as_mut()).is_some_and(|debloater| debloater.on_wait(reason)) {
+            self.apply_limit()?;
         }
         Ok(match reason {
             WaitReason::Input => StepOutcome::Idle(timeout),

@@ -5,6 +5,7 @@
 
 pub mod pipeline;
 mod queue;
+mod sizing;
 #[cfg(test)]
 mod tests;
 mod writer;
@@ -31,14 +32,13 @@ pub struct FlushPolicy {
     pub rows: usize,
     /// A row waits at most this long for more rows.
     pub interval: Option<Duration>,
-    /// While the server is busy, the buffer grows to so many rows. Then the sink is backpressured.
+    /// While the server is busy, the buffer grows to so many rows, or to fewer with buffer debloating. Then the sink is
+    /// backpressured.
     pub rows_max: usize,
     /// The same limit in bytes.
     pub bytes_max: usize,
     /// With so many unfinished flushes the server counts as busy. They are still written one at a time.
     pub flushes_max: usize,
-    /// Whether buffer debloating may lower `rows_max`.
-    pub debloats: bool,
 }
 
 /// How much a buffer holds.

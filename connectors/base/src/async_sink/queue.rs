@@ -1,7 +1,8 @@
 //! The loop of the task: writes the flushes in order, retries, waits while the sink is blocked, and passes the barriers.
 
+use super::BufferFill;
+use super::sizing::FlushSizing;
 use holdfast_common::backoff::Backoff;
-use holdfast_dataflow::buffer_limit::BufferLimit;
 use holdfast_dataflow::connector::{ConnectorError, ConnectorErrorKind, SinkContext};
 use holdfast_dataflow::rejection::{BLOCKED_RETRY_INTERVAL, Rejected, RejectionAction};
 use holdfast_runtime::outages::OutageReport;
@@ -12,10 +13,6 @@ use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
 use std::time::Duration;
 use tokio::sync::mpsc::UnboundedReceiver;
 use tokio::time::{Instant, sleep, timeout_at};
-
-/// A flush may take this many times its target if it merges one change in [`MERGED_ONE_IN`]: a longer one merges more.
-const MERGING_STRETCH: u32 = 4;
-const MERGED_ONE_IN: u64 = 20;
 
 /// A subtask's connection, with the rows from buffers of type `B` that are not written yet. Any error fails the attempt.
 pub trait Flusher<B> {
@@ -92,8 +89,7 @@ pub struct SinkRetries {
 
 pub(super) struct QueuedFlush<B> {
     pub buffer: B,
-    /// About the buffer's memory.
-    pub bytes: usize,
+    pub fill: BufferFill,
     pub barrier: Option<QueuedBarrier>,
     /// See [`Flusher::end_replay`].
     pub ends_replay: bool,
@@ -114,14 +110,14 @@ pub(super) struct FlushProgress {
     pub in_flight_bytes: AtomicUsize,
     pub failure: OnceLock<ConnectorError>,
     /// The rows of a flush, if they are bounded by time.
-    limit: Mutex<Option<BufferLimit>>,
+    sizing: Mutex<Option<FlushSizing>>,
     /// See [`FlushQueue::store_state`].
     pub state: OnceLock<Box<dyn Fn() -> Vec<u8> + Send + Sync>>,
 }
 
 impl FlushProgress {
-    pub(super) fn limit(&self) -> MutexGuard<'_, Option<BufferLimit>> {
-        self.limit.lock().unwrap_or_else(PoisonError::into_inner)
+    pub(super) fn sizing(&self) -> MutexGuard<'_, Option<FlushSizing>> {
+        self.sizing.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
@@ -132,7 +128,7 @@ pub struct FlushQueue<B> {
     context: SinkContext,
     flushes: UnboundedReceiver<QueuedFlush<B>>,
     barriers: VecDeque<QueuedBarrier>,
-    /// [`QueuedFlush::bytes`] of the flush that is being written.
+    /// About the memory of the flush that is being written.
     current_bytes: usize,
     progress: Arc<FlushProgress>,
 }
@@ -165,7 +161,10 @@ impl<B> FlushQueue<B> {
         self.drain(&mut flusher).await?;
         while let Some(flush) = self.flushes.recv().await {
             self.barriers.extend(flush.barrier);
-            self.current_bytes = flush.bytes;
+            self.current_bytes = flush.fill.bytes;
+            if let Some(sizing) = self.progress.sizing().as_mut() {
+                sizing.on_flush(flush.fill.rows, Instant::now());
+            }
             flusher.accept(flush.buffer);
             if flush.ends_replay {
                 flusher.end_replay();
@@ -191,7 +190,7 @@ impl<B> FlushQueue<B> {
         let mut retries = 0;
         let outage = OutageReport::of_first_try();
         while !flusher.is_idle() {
-            let is_probe = (self.progress.limit().as_ref()).is_some_and(BufferLimit::wants_probe);
+            let is_probe = (self.progress.sizing().as_ref()).is_some_and(FlushSizing::wants_probe);
             let began = Instant::now();
             let report = flusher.write(if is_probe { 1 } else { usize::MAX }, self).await?;
             if report.settled > 0 {
@@ -203,7 +202,9 @@ impl<B> FlushQueue<B> {
             match report.obstacle {
                 None => {
                     resume(&self.context);
-                    self.fit_limit(&report, is_probe, began.elapsed());
+                    if let Some(sizing) = self.progress.sizing().as_mut() {
+                        sizing.on_write(&report, is_probe, began.elapsed());
+                    }
                     continue;
                 }
                 Some(WriteObstacle::Handled) => continue,
@@ -238,18 +239,10 @@ impl<B> FlushQueue<B> {
         Ok(policy.backoff.delay(retries))
     }
 
-    /// Fits the size of flushes to the time that a write has taken.
-    fn fit_limit(&self, report: &WriteReport, is_probe: bool, took: Duration) {
-        let merges = report.merged * MERGED_ONE_IN >= report.settled as u64;
-        match self.progress.limit().as_mut().filter(|_| report.settled > 0) {
-            Some(limit) if is_probe => limit.on_probe(took),
-            Some(limit) if merges => limit.on_write(report.settled, took / MERGING_STRETCH),
-            Some(limit) => limit.on_write(report.settled, took),
-            None => {}
-        }
-    }
-
     fn finish_flush(&mut self) {
+        if let Some(sizing) = self.progress.sizing().as_mut() {
+            sizing.on_flushed();
+        }
         let bytes = std::mem::take(&mut self.current_bytes);
         self.progress.in_flight_bytes.fetch_sub(bytes, Ordering::Relaxed);
         self.progress.in_flight.fetch_sub(1, Ordering::SeqCst);
@@ -266,7 +259,7 @@ impl<B> FlushQueue<B> {
             return None;
         };
         self.barriers.extend(flush.barrier);
-        self.current_bytes = flush.bytes;
+        self.current_bytes = flush.fill.bytes;
         Some(flush.buffer)
     }
 

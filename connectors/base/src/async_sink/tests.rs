@@ -54,7 +54,6 @@ impl AsyncTable for TestTable {
             rows_max: 4,
             bytes_max: usize::MAX,
             flushes_max: 1,
-            debloats: true,
         }
     }
 

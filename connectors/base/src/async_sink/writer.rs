@@ -1,11 +1,11 @@
 //! The side of the slot thread: buffers rows, decides when they are flushed, and applies backpressure. It never waits.
 
 use super::queue::{FlushProgress, FlushQueue, QueuedBarrier, QueuedFlush};
+use super::sizing::FlushSizing;
 use super::{AsyncTable, BufferFill};
 use crate::lease::while_leased;
 use arrow::record_batch::RecordBatch;
 use holdfast_common::CheckpointId;
-use holdfast_dataflow::buffer_limit::BufferLimit;
 use holdfast_dataflow::connector::{
     ConnectorError, PrepareJob, Readiness, RowKind, SinkContext, SinkState, SinkWriter,
 };
@@ -13,6 +13,7 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 use tokio::sync::mpsc;
+use tokio::time::Instant;
 use tokio_util::task::AbortOnDropHandle;
 
 /// Held rows are released after the sink has accepted input for one to two times as long.
@@ -74,11 +75,13 @@ impl<T: AsyncTable> AsyncWriter<T> {
         self.waiting_since_ms = None;
         self.wants_flush = false;
         self.progress.in_flight.fetch_add(1, Ordering::SeqCst);
-        let bytes = T::fill(&buffer).bytes;
-        self.progress.in_flight_bytes.fetch_add(bytes, Ordering::Relaxed);
+        let fill = T::fill(&buffer);
+        self.progress
+            .in_flight_bytes
+            .fetch_add(fill.bytes, Ordering::Relaxed);
         let sent = self.flushes.send(QueuedFlush {
             buffer,
-            bytes,
+            fill,
             barrier,
             ends_replay,
         });
@@ -110,7 +113,7 @@ impl<T: AsyncTable> AsyncWriter<T> {
         // A clock that was set back flushes early, never late.
         let waited = Duration::from_millis(now_ms.abs_diff(*self.waiting_since_ms.get_or_insert(now_ms)));
         let left = policy.interval.map(|interval| interval.saturating_sub(waited));
-        let limit = self.progress.limit().as_ref().map(BufferLimit::get);
+        let limit = (self.progress.sizing().as_ref()).map(|sizing| sizing.rows_max(Instant::now()));
         let is_full = rows >= limit.unwrap_or(policy.rows_max) || bytes >= policy.bytes_max;
         let is_due = is_full || self.wants_flush || rows >= policy.rows || left == Some(Duration::ZERO);
         let in_flight = self.progress.in_flight.load(Ordering::SeqCst);
@@ -126,10 +129,7 @@ impl<T: AsyncTable> AsyncWriter<T> {
 
 impl<T: AsyncTable> SinkWriter for AsyncWriter<T> {
     fn debloat(&mut self, target: Duration) {
-        let policy = self.table.flush_policy();
-        if policy.debloats {
-            *self.progress.limit() = Some(BufferLimit::new(target, policy.rows, 1..=policy.rows_max));
-        }
+        *self.progress.sizing() = Some(FlushSizing::new(target, &self.table.flush_policy()));
     }
 
     fn poll(&mut self, now_ms: u64) -> Result<Readiness, ConnectorError> {

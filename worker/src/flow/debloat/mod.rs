@@ -204,9 +204,32 @@ impl Debloater {
         self.step_work >= self.settings.target
     }
 
-    /// The step has ended, and the task waits until the next one.
-    pub fn on_wait(&mut self, reason: WaitReason) {
+    /// The step has ended, and the task waits until the next one. Returns whether that has lowered the limit.
+    ///
+    /// A limit that follows the input leaves room for a burst. Backpressure takes that room away at once: the task sets no limit
+    /// while it waits, so its channels would fill up behind a server that has just become slow.
+    pub fn on_wait(&mut self, reason: WaitReason) -> bool {
         self.waiting = Some(reason);
+        let past = self.past;
+        if !self.is_held_back() || past.idle <= 0.0 {
+            return false;
+        }
+        let factor = f64::from(self.target_factor().get());
+        let taken = factor * past.rows / (past.work + past.backpressure + past.idle);
+        let limit = (taken as usize).max(ROWS_AT_START);
+        let is_lower = limit <= self.limit / 2;
+        if is_lower {
+            self.limit = limit;
+        }
+        is_lower
+    }
+
+    /// Whether the task is waiting for a sink, or for a receiver with backpressure.
+    fn is_held_back(&self) -> bool {
+        matches!(
+            self.waiting,
+            Some(WaitReason::Full | WaitReason::Throttled(_) | WaitReason::Receiver(Some(_)))
+        )
     }
 
     /// Sets a new limit if a period has ended, and returns whether it has. The task calls it when it could take input, so that
@@ -273,7 +296,7 @@ impl Debloater {
                 ROWS_MAX => Grant::UNLIMITED.rows,
                 limit => (limit as f64 * equal_share.max(rows / all_rows)).ceil() as u32,
             },
-            backpressure: self.is_backpressured().then(|| self.target_factor()),
+            backpressure: (self.is_backpressured() || self.is_held_back()).then(|| self.target_factor()),
         })
     }
 

@@ -85,7 +85,14 @@ impl Model {
             for index in 0..self.stages.len() {
                 self.stages[index].debloater.on_step(self.now_ms * 1000);
                 match (0..POLLS_PER_MS).try_for_each(|_| self.step_once(index)) {
-                    Err(Some(wait)) => self.stages[index].debloater.on_wait(wait),
+                    Err(Some(wait)) => {
+                        let Stage {
+                            debloater, credit, ..
+                        } = &mut self.stages[index];
+                        if debloater.on_wait(wait) {
+                            debloater.grants().for_each(|grant| credit.grant(grant));
+                        }
+                    }
                     Err(None) => {
                         self.stages[index].debloater.on_worked((self.now_ms + 1) * 1000);
                     }
@@ -263,6 +270,24 @@ fn a_quiet_task_meets_a_burst_with_a_small_limit() {
         debloater.on_wait(WaitReason::Input);
     }
     assert!((45..=55).contains(&debloater.source_batch_rows()));
+}
+
+#[test]
+fn backpressure_takes_the_room_for_a_burst_away_at_once() {
+    let mut debloater = Debloater::new(settings(true), 1);
+    // A thousand rows in each target time.
+    for period in 0..1000 {
+        debloater.on_step(period * TARGET_MS * 1000);
+        debloater.update(0);
+        debloater.on_rows(Some(0), 1000);
+        assert!(!debloater.on_wait(WaitReason::Input));
+    }
+    let granted = |debloater: &Debloater| debloater.grants().map(|grant| grant.rows).sum::<u32>();
+    assert!((9000..=11_000).contains(&granted(&debloater)), "{debloater:?}");
+    assert!(!debloater.on_wait(WaitReason::Receiver(None)));
+    assert!(debloater.on_wait(WaitReason::Full));
+    assert!((900..=1100).contains(&granted(&debloater)), "{debloater:?}");
+    assert!(debloater.grants().all(|grant| grant.backpressure.is_some()));
 }
 
 #[test]

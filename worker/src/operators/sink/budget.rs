@@ -8,35 +8,35 @@ use holdfast_common::clock::millis;
 use std::time::Duration;
 
 /// The rows of the first checkpoint, before the server's speed is known.
-const ROWS_AT_START: usize = 256;
+const ROWS_AT_START: usize = 128;
 const ROWS_MIN: usize = 16;
 /// A few rows may be cheaper than those that follow, so the budget grows at most to this multiple of a release.
-const GROWTH_MAX: usize = 64;
+const GROWTH_MAX: usize = 128;
 /// A burst is this part of the budget. The buffers before the sink grow with a burst, and a barrier pushes their rows in too.
 const BURSTS_PER_BUDGET: usize = 4;
-/// The server is idle while a checkpoint completes. It gets work for so many times as long, and so keeps 80 % of its speed.
-const WORK_PER_IDLE_TIME: u64 = 4;
-/// A slow checkpoint raises that work to at most so many intervals.
-const INTERVALS_MAX: u64 = 10;
 
 /// A release that the server has not acknowledged completely.
 struct ReleaseProgress {
     since_ms: u64,
-    /// How long the server has waited for the release's checkpoint to complete.
-    idle_ms: u64,
     rows: usize,
     /// Whether the writer has all its rows.
     is_handed_over: bool,
+}
+
+impl ReleaseProgress {
+    /// The rows that the server writes in an interval if the release ends now.
+    fn rows_per_interval(&self, interval_ms: u64, now_ms: u64) -> usize {
+        let took_ms = now_ms.saturating_sub(self.since_ms).max(1);
+        ((self.rows as u64).saturating_mul(interval_ms) / took_ms) as usize
+    }
 }
 
 /// The budget of one sink subtask.
 pub(super) struct HoldBudget {
     interval_ms: u64,
     rows_max: usize,
-    /// The rows since the last barrier, and when the first of them came.
+    /// The rows since the last barrier, and the time from which they are paced.
     open: Option<(usize, u64)>,
-    /// The last barrier or the end of the last release, whichever is later.
-    idle_since_ms: Option<u64>,
     release: Option<ReleaseProgress>,
 }
 
@@ -48,7 +48,6 @@ impl HoldBudget {
             interval_ms,
             rows_max: ROWS_AT_START.saturating_mul(interval_ms.div_ceil(1000) as usize),
             open: None,
-            idle_since_ms: None,
             release: None,
         }
     }
@@ -62,9 +61,8 @@ impl HoldBudget {
         self.open.get_or_insert((0, now_ms)).0 += rows;
     }
 
-    pub(super) fn on_barrier(&mut self, now_ms: u64) {
+    pub(super) fn on_barrier(&mut self) {
         self.open = None;
-        self.idle_since_ms = Some(now_ms);
     }
 
     /// The writer has got released rows. `is_last`: no others are released.
@@ -73,7 +71,6 @@ impl HoldBudget {
         self.on_acknowledged(now_ms);
         let release = self.release.get_or_insert(ReleaseProgress {
             since_ms: now_ms,
-            idle_ms: self.idle_since_ms.map_or(0, |at_ms| now_ms.saturating_sub(at_ms)),
             rows: 0,
             is_handed_over: false,
         });
@@ -86,30 +83,47 @@ impl HoldBudget {
         let Some(release) = self.release.take_if(|release| release.is_handed_over) else {
             return;
         };
-        // A checkpoint that waits for the server must not raise the budget: the next one would wait longer still.
-        self.idle_since_ms = Some(now_ms);
-        let work_ms = release.idle_ms.saturating_mul(WORK_PER_IDLE_TIME);
-        let work_ms = work_ms.clamp(self.interval_ms, self.interval_ms.saturating_mul(INTERVALS_MAX));
-        let took_ms = now_ms.saturating_sub(release.since_ms).max(1);
-        let in_time = (release.rows as u64).saturating_mul(work_ms) / took_ms;
-        let rows = release.rows.saturating_mul(GROWTH_MAX).min(in_time as usize);
+        let in_time = release.rows_per_interval(self.interval_ms, now_ms);
+        let rows = release.rows.saturating_mul(GROWTH_MAX).min(in_time);
         // A few rows are written slowly, however fast the server is.
-        self.rows_max = match took_ms > work_ms {
-            true => rows.max(ROWS_MIN),
-            false => rows.max(self.rows_max),
-        };
+        if in_time >= release.rows {
+            self.rows_max = rows.max(self.rows_max);
+            return;
+        }
+        self.rows_max = rows.max(ROWS_MIN);
+        // The time for which the server has held the sink back earns no rows.
+        if let Some((open_rows, since_ms)) = self.open {
+            let paced_since_ms = now_ms.saturating_sub(self.writing_ms(open_rows));
+            self.open = Some((open_rows, since_ms.max(paced_since_ms)));
+        }
+    }
+
+    /// How long the server takes for so many rows.
+    fn writing_ms(&self, rows: usize) -> u64 {
+        (rows as u64).saturating_mul(self.interval_ms) / self.rows_max as u64
     }
 
     /// For how long the sink is to accept no rows. The `buffered_rows` of its upsert buffer are part of the next checkpoint too.
     /// After a first burst, rows enter at the rate of one budget per interval, also while no barrier comes.
+    ///
+    /// While the server writes a release, one budget enters at most. A long checkpoint would otherwise collect the rows for an
+    /// equally long one, and each barrier would add those that it pushes in.
     pub(super) fn pause(&mut self, buffered_rows: usize, now_ms: u64) -> Option<Duration> {
         if buffered_rows > 0 {
             self.open.get_or_insert((0, now_ms));
         }
         let (open_rows, since_ms) = self.open?;
         let rows = open_rows + buffered_rows;
-        let due_ms = (rows as u64).saturating_mul(self.interval_ms) / self.rows_max as u64;
-        let early_ms = due_ms.saturating_sub(now_ms.saturating_sub(since_ms));
+        if let Some(release) = &self.release {
+            let in_time = release.rows_per_interval(self.interval_ms, now_ms);
+            if rows >= self.rows_max.min(in_time).max(ROWS_MIN) {
+                // The server's acknowledgement wakes the task.
+                return Some(self.interval());
+            }
+        }
+        let early_ms = self
+            .writing_ms(rows)
+            .saturating_sub(now_ms.saturating_sub(since_ms));
         (rows >= self.rows_max / BURSTS_PER_BUDGET && early_ms > 0).then(|| Duration::from_millis(early_ms))
     }
 }
@@ -126,7 +140,7 @@ mod tests {
                 budget.on_rows(16, *now_ms);
                 rows += 16;
             }
-            budget.on_barrier(*now_ms);
+            budget.on_barrier();
             let took_ms = rows as u64 * 1000 / rows_per_second;
             budget.on_handed_over(rows, true, *now_ms + 50);
             *now_ms += 50 + took_ms;
@@ -155,11 +169,44 @@ mod tests {
         for _ in 0..5 {
             let rows = budget.rows_max;
             budget.on_handed_over(rows, true, now_ms);
-            budget.on_barrier(now_ms);
+            budget.on_barrier();
             now_ms += 5 * rows as u64;
             budget.on_acknowledged(now_ms);
             now_ms += 10;
             assert_eq!(budget.rows_max, 200);
+        }
+    }
+
+    /// Each barrier comes as soon as the checkpoint before is complete, and pushes the rows of half a second in. A checkpoint is
+    /// complete `idle_ms` after the server has the release before.
+    #[test]
+    fn a_long_checkpoint_does_not_lengthen_the_next() {
+        const ROW_MS: u64 = 2;
+        for (first_rows, idle_ms) in [(500, 10), (10_000, 10), (500, 400), (10_000, 400)] {
+            let (mut budget, mut now_ms) = (HoldBudget::new(Duration::from_secs(1)), 0);
+            let mut released = first_rows;
+            for checkpoint in 0..20 {
+                budget.on_handed_over(released, true, now_ms);
+                budget.on_barrier();
+                let written_ms = now_ms + released as u64 * ROW_MS;
+                released = 250;
+                while now_ms < written_ms + idle_ms {
+                    now_ms += 1;
+                    if now_ms == written_ms {
+                        budget.on_acknowledged(now_ms);
+                    }
+                    while budget.pause(0, now_ms).is_none() {
+                        budget.on_rows(1, now_ms);
+                        released += 1;
+                    }
+                }
+                let work_ms = released as u64 * ROW_MS;
+                let expected_ms = 1400..=1550 + idle_ms;
+                assert!(
+                    checkpoint < 3 || expected_ms.contains(&work_ms),
+                    "{work_ms} ms in checkpoint {checkpoint}"
+                );
+            }
         }
     }
 

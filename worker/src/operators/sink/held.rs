@@ -58,9 +58,9 @@ impl HeldChanges {
     }
 
     /// Releases all changes, whether a checkpoint covers them or not.
-    pub(super) fn release_all(&mut self, now_ms: u64) {
+    pub(super) fn release_all(&mut self) {
         let any = CheckpointId(u64::MAX);
-        self.seal(any, now_ms);
+        self.seal(any);
         self.release(any);
     }
 
@@ -72,9 +72,9 @@ impl HeldChanges {
     }
 
     /// The barrier of a checkpoint has come.
-    pub(super) fn seal(&mut self, checkpoint: CheckpointId, now_ms: u64) {
+    pub(super) fn seal(&mut self, checkpoint: CheckpointId) {
         debug_assert!(self.sealed.back().is_none_or(|(last, _)| *last < checkpoint));
-        self.budget.on_barrier(now_ms);
+        self.budget.on_barrier();
         self.sealed
             .extend(self.open.drain(..).map(|rows| (checkpoint, rows)));
     }
@@ -161,7 +161,7 @@ mod tests {
         let mut held = HeldChanges::new(SECOND, Spiller::new(std::env::temp_dir()));
         for checkpoint in 1..=3 {
             held.hold(rows(checkpoint), 0).unwrap();
-            held.seal(CheckpointId(checkpoint as u64), 0);
+            held.seal(CheckpointId(checkpoint as u64));
         }
         held.hold(rows(4), 0).unwrap();
         assert_eq!(written(&mut held), [0; 0]);
@@ -181,7 +181,7 @@ mod tests {
             held.hold(mebibyte.clone(), 1).unwrap();
             assert!(held.memory_bytes() <= 256 << 20 && !held.has_released());
         }
-        held.seal(CheckpointId(1), 1);
+        held.seal(CheckpointId(1));
         held.release(CheckpointId(1));
         assert_eq!(written(&mut held), [1 << 17; 260]);
         assert_eq!((held.bytes, held.memory_bytes(), held.waiting_rows()), (0, 0, 0));

@@ -196,7 +196,7 @@ impl Holding {
             }
             other => self.stage = other,
         }
-        self.changes.seal(checkpoint, self.now_ms);
+        self.changes.seal(checkpoint);
         self.report();
         let unwritten = self.changes.unwritten();
         Ok((!unwritten.is_empty()).then(|| self.layout.capture(unwritten, self.spiller.sibling())))
@@ -213,7 +213,7 @@ impl Holding {
             self.stage = HoldStage::Holding;
         } else if self.holds() {
             self.stage = HoldStage::Direct;
-            self.changes.release_all(self.now_ms);
+            self.changes.release_all();
         }
         self.report();
     }

@@ -178,6 +178,7 @@ fn checkpoints_stay_within_three_intervals_behind_every_slow_operator_and_sink()
     // The name, the job, and the milliseconds that its slow part needs for a request and for each row.
     let cases = [
         ("server", COPY, server, 5, 5),
+        ("very slow server", COPY, server, 5, 50),
         ("distant server", COPY, server, 100, 1),
         ("client of a SELECT", COPY, SinkModel::Client, 5, 5),
         ("print", COPY, SinkModel::Pipe, 0, 5),
@@ -187,6 +188,13 @@ fn checkpoints_stay_within_three_intervals_behind_every_slow_operator_and_sink()
         ("upsert buffer of a quick server", DELETE, server, 5, 1),
         ("held changes", DELETE, holding_server, 5, 5),
         ("held changes of a quick server", DELETE, holding_server, 5, 1),
+        (
+            "held changes of a very slow server",
+            DELETE,
+            holding_server,
+            5,
+            10,
+        ),
         ("scalar function", CALL, BLACKHOLE, 1, 10),
         ("aggregate function", AGGREGATE, BLACKHOLE, 1, 10),
         ("lookup", LOOK_UP, BLACKHOLE, 1, 5),

@@ -282,7 +282,7 @@ impl SinkWriter for SlowWriter {
     fn debloat(&mut self, target: Duration) {
         let (first_rows, least_rows) = match self.simulation.sink {
             SinkModel::Client => (32, 32),
-            _ => (100, 1),
+            _ => (8, 1),
         };
         self.limit = Some(BufferLimit::new(target, first_rows, least_rows..=1 << 20));
     }
