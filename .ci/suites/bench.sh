@@ -69,6 +69,7 @@ soak() {
     measure kafka --rows 10000 --warm-up 0 --seconds 1 --slow-seconds 2 --steady-rows-per-second 5000
     measure cdc --rows 20000
     measure rocksdb --state-mb 100
+    measure jdbc-sink --rows 20000
     measure back-pressure
     measure tls --rows 100000
     measure remote-files --rows 100000

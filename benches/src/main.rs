@@ -10,6 +10,7 @@ mod expressions;
 mod failover;
 mod functions;
 mod hogs;
+mod jdbc_sink;
 mod job_lists;
 mod kafka;
 mod nexmark;
@@ -72,6 +73,8 @@ enum Benchmark {
     OldTables(age::tables::Args),
     /// Change data capture, beside Debezium
     Cdc(cdc::Args),
+    /// The CPU time of PostgreSQL and of the worker for each row of the `jdbc` sink, beside COPY
+    JdbcSink(jdbc_sink::Args),
     /// Throughput and peak memory with state of ten times the memory, beside Flink or another binary
     Rocksdb(rocksdb::Args),
     /// Checkpoint durations of jobs that write to a slow table
@@ -123,6 +126,7 @@ fn main() -> Result<()> {
         Benchmark::Soak(args) => Bench::measure(common, &args, age::soak::measure),
         Benchmark::OldTables(args) => Bench::measure(common, &args, age::tables::measure),
         Benchmark::Cdc(args) => Bench::measure(common, &args, cdc::measure),
+        Benchmark::JdbcSink(args) => Bench::measure(common, &args, jdbc_sink::measure),
         Benchmark::Rocksdb(args) => Bench::measure(common, &args, rocksdb::measure),
         Benchmark::BackPressure(args) => Bench::measure(common, &args, back_pressure::measure),
         Benchmark::Tls(args) => Bench::measure(common, &args, tls::measure),

@@ -169,24 +169,44 @@ impl Sql<'_> {
         format!("{by_index} AND ({}) IN ({values})", list(key, column, ", "))
     }
 
-    pub(crate) fn insert(self, columns: &[usize], rows: usize) -> String {
+    fn insert_into(self, columns: &[usize]) -> String {
         format!(
-            "INSERT INTO {}{} ({}) VALUES {}",
+            "INSERT INTO {}{} ({})",
             self.table.sql_name(),
             if self.dialect() == SqlDialect::Postgres && self.key_repeats() > 1 {
                 " AS present"
             } else {
                 ""
             },
-            self.table.column_list(columns),
-            self.tuples(columns, |index| self.declared(index), rows, 0)
+            self.table.column_list(columns)
         )
+    }
+
+    pub(crate) fn insert(self, columns: &[usize], rows: usize) -> String {
+        let values = self.tuples(columns, |index| self.declared(index), rows, 0);
+        format!("{} VALUES {values}", self.insert_into(columns))
     }
 
     /// Inserts whole rows. With a key they replace the rows of their keys, and the statement fails instead of replacing
     /// the row of another key.
     pub(crate) fn put(self, rows: usize) -> String {
-        let insert = self.insert(&self.table.all(), rows);
+        self.upserting(self.insert(&self.table.all(), rows))
+    }
+
+    /// PostgreSQL only: as [`Self::put`], with one array for each column. In `FROM`, `unnest` would first store all rows.
+    pub(crate) fn put_arrays(self) -> String {
+        let all = self.table.all();
+        let values = list(&all, |index| format!("pg_catalog.unnest(${})", index + 1), ", ");
+        self.upserting(format!("{} SELECT {values}", self.insert_into(&all)))
+    }
+
+    /// PostgreSQL only: appends whole rows.
+    pub(crate) fn copy(self) -> String {
+        let columns = self.table.column_list(&self.table.all());
+        format!("COPY {} ({columns}) FROM STDIN", self.table.sql_name())
+    }
+
+    fn upserting(self, insert: String) -> String {
         let mut values = self.table.all();
         values.retain(|index| !self.table.key.contains(index));
         match (self.table.key.first(), self.dialect()) {

@@ -42,6 +42,7 @@ mod idempotent_submit;
 mod incremental;
 mod jdbc;
 mod jdbc_back_pressure;
+mod jdbc_bulk;
 mod jdbc_catalog;
 mod jdbc_connections;
 mod jdbc_failures;

@@ -82,7 +82,7 @@ impl Postgres {
 
     /// Reads the table's definition and has the server plan a write, which finds what is missing before the first row.
     pub(crate) async fn inspect(&self, table: &TableDefinition) -> Result<TargetTable, Error> {
-        let target = self.known_definition(table).await?;
+        let target = self.definition_for_bulk(table).await?;
         let nulls: Vec<Parameter<'_>> = table.columns.iter().map(|column| (column, None)).collect();
         let explain = format!("EXPLAIN {}", target.sql(table).put(1));
         match self.read(&explain, &nulls, |_| Ok(())).await {

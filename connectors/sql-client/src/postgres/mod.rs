@@ -1,9 +1,10 @@
 //! PostgreSQL, through `tokio-postgres`.
 //!
 //! A connection keeps no session state: a pooler may give each transaction another server connection. Settings are local to
-//! a transaction, and statements are unnamed. No answer has a user-defined type, which the client would look up with a named
-//! statement.
+//! a transaction, and no named statement outlives one. No answer has a user-defined type, which the client would look up with
+//! a named statement that it keeps.
 
+mod bulk;
 pub(crate) mod error;
 mod inspect;
 
@@ -175,7 +176,15 @@ impl Postgres {
 
     /// Runs a statement within the transaction that the caller has begun.
     pub(crate) async fn execute(&self, sql: &str, parameters: &[Parameter<'_>]) -> Result<(), Error> {
-        let answer = self.client.query_typed_raw(sql, typed(parameters)).await?;
+        self.execute_typed(sql, typed(parameters)).await
+    }
+
+    async fn execute_typed<'a>(
+        &self,
+        sql: &str,
+        parameters: impl Iterator<Item = (TextParameter<'a>, Type)>,
+    ) -> Result<(), Error> {
+        let answer = self.client.query_typed_raw(sql, parameters).await?;
         Ok(answer.try_for_each(|_| future::ok(())).await?)
     }
 

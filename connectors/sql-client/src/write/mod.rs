@@ -1,6 +1,7 @@
 //! Writes changes to a table. It retries after retriable errors, and narrows a permanent one down to its row: a transaction
 //! that fails is rolled back and tried with half of its changes, so no change is committed twice.
 
+pub(crate) mod bulk;
 mod plan;
 mod spellings;
 pub(crate) mod target;
@@ -89,6 +90,9 @@ pub struct TableWriter<'a> {
     /// The most changes in the next transaction. It halves with each refusal and doubles with each commit.
     window: usize,
     merged_changes: u64,
+    /// A transaction in bulk has failed, and no row is at fault. The next session uses plain statements until it reads the
+    /// table's definition a second time.
+    has_bulk_failed: bool,
 }
 
 impl<'a> TableWriter<'a> {
@@ -115,6 +119,7 @@ impl<'a> TableWriter<'a> {
             was_connected: false,
             window: usize::MAX,
             merged_changes: 0,
+            has_bulk_failed: false,
         }
     }
 
@@ -261,9 +266,14 @@ impl<'a> TableWriter<'a> {
         let mut retries = 0;
         let outage = OutageReport::of_first_try();
         loop {
+            let is_plain = self.has_bulk_failed;
             let Err(error) = self.try_commit(changes, range).await else {
                 return Ok(());
             };
+            if self.has_bulk_failed && !is_plain && error.kind.is_permanent() {
+                tracing::info!(table = self.table.name, %error, "repeating a write with plain statements");
+                continue;
+            }
             let is_repeated = match error.kind {
                 JdbcErrorKind::Transient => true,
                 // The caller tries fewer changes, which take fewer locks.
@@ -317,7 +327,14 @@ impl<'a> TableWriter<'a> {
         }
         let transaction = self.transaction(&planner, &batches);
         let fence = session.is_fenced.then_some(self.fence);
-        transaction.commit(&mut session.connection, fence).await?;
+        if let Err(error) = transaction.commit(&mut session.connection, fence).await {
+            let may_be_of_bulk = matches!(
+                error.kind,
+                JdbcErrorKind::Transient | JdbcErrorKind::Schema | JdbcErrorKind::Refused
+            );
+            self.has_bulk_failed = may_be_of_bulk && transaction.uses_bulk();
+            return Err(error);
+        }
         let sent: usize = batches.iter().map(|batch| batch.rows.len()).sum();
         self.merged_changes += range.len().saturating_sub(sent) as u64;
         Ok(())
@@ -470,6 +487,9 @@ impl<'a> TableWriter<'a> {
                 with_timeout(self.deadline, inspection).await?
             }
         };
+        if std::mem::take(&mut self.has_bulk_failed) {
+            session.target.bulk = None;
+        }
         session.inspected = Some(Instant::now());
         for warning in session.target.warnings(self.table, self.parallelism) {
             self.warn_once(warning);

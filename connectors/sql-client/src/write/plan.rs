@@ -7,9 +7,12 @@ use super::target::TargetTable;
 use crate::stored::ValueFit;
 use crate::{SqlDialect, TableDefinition, TextRows};
 use std::collections::{HashMap, HashSet};
+use std::hash::{Hash, Hasher};
 use std::ops::Range;
 
 const STATEMENT_ROWS_MAX: usize = 1000;
+/// For a statement with arrays that runs no code of the user, which could take long enough for a timeout.
+const ARRAY_ROWS_MAX: usize = 8192;
 /// Both protocols count parameters in 16 bits.
 const PARAMETERS_MAX: usize = i16::MAX as usize;
 /// A longer row goes alone.
@@ -69,6 +72,35 @@ pub(crate) struct StatementBatch {
     pub rows: Vec<usize>,
 }
 
+/// The key of a change, compared by its texts.
+struct ChangeKey<'a> {
+    rows: &'a TextRows,
+    columns: &'a [usize],
+    row: usize,
+}
+
+impl ChangeKey<'_> {
+    fn values(&self) -> impl Iterator<Item = Option<&[u8]>> {
+        self.columns
+            .iter()
+            .map(|column| self.rows.value(self.row, *column))
+    }
+}
+
+impl PartialEq for ChangeKey<'_> {
+    fn eq(&self, other: &Self) -> bool {
+        self.values().eq(other.values())
+    }
+}
+
+impl Eq for ChangeKey<'_> {}
+
+impl Hash for ChangeKey<'_> {
+    fn hash<H: Hasher>(&self, state: &mut H) {
+        self.values().flatten().for_each(|value| value.hash(state));
+    }
+}
+
 /// Groups the changes of one transaction into statements.
 pub(super) struct StatementPlanner<'a> {
     pub table: &'a TableDefinition,
@@ -77,11 +109,12 @@ pub(super) struct StatementPlanner<'a> {
 }
 
 impl<'a> StatementPlanner<'a> {
-    fn key(&self, row: usize) -> Vec<Option<&'a [u8]>> {
-        let columns = self.table.key.iter();
-        columns
-            .map(|column| self.changes.rows.value(row, *column))
-            .collect()
+    fn key(&self, row: usize) -> ChangeKey<'a> {
+        ChangeKey {
+            rows: &self.changes.rows,
+            columns: &self.table.key,
+            row,
+        }
     }
 
     /// The first key column that makes this of the row's value.
@@ -168,7 +201,10 @@ impl<'a> StatementPlanner<'a> {
             true => key_repeats * self.table.key.len(),
             false => width.max(key_repeats * self.table.key.len()),
         };
-        let rows_max = STATEMENT_ROWS_MAX.min(PARAMETERS_MAX / parameters.max(1));
+        let rows_max = match self.target.array_types() {
+            Some(_) if !deletes && !self.target.has_side_effects => ARRAY_ROWS_MAX,
+            _ => STATEMENT_ROWS_MAX.min(PARAMETERS_MAX / parameters.max(1)),
+        };
         // Half a packet, since a key may be sent twice.
         let packet_bytes_max = self.target.packet_bytes_max / 2;
         std::iter::from_fn(move || {

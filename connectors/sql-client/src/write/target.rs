@@ -1,5 +1,6 @@
 //! What a writer knows of the database's table, and the warnings that follow from it. Pure.
 
+use super::bulk::BulkSupport;
 use crate::sql::Sql;
 use crate::stored::StoredColumn;
 use crate::{SqlDialect, TableDefinition};
@@ -49,6 +50,8 @@ pub(crate) struct TargetTable {
     pub is_strict: bool,
     /// MySQL's `max_allowed_packet`.
     pub packet_bytes_max: usize,
+    /// `None` if each value must be a parameter of its own.
+    pub bulk: Option<BulkSupport>,
 }
 
 impl UniqueIndex {
@@ -76,7 +79,18 @@ impl TargetTable {
             is_transactional: true,
             is_strict: true,
             packet_bytes_max: usize::MAX,
+            bulk: None,
         }
+    }
+
+    /// See [`BulkSupport::array_types`].
+    pub(crate) fn array_types(&self) -> Option<&[u32]> {
+        self.bulk.as_ref()?.array_types.as_deref()
+    }
+
+    /// See [`BulkSupport::has_copy`].
+    pub(crate) fn has_copy(&self) -> bool {
+        self.bulk.as_ref().is_some_and(|bulk| bulk.has_copy)
     }
 
     pub(crate) fn sql<'a>(&'a self, table: &'a TableDefinition) -> Sql<'a> {

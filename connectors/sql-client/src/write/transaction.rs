@@ -1,5 +1,6 @@
 //! Applies the statements of some changes, all or none where the table allows it.
 
+use super::bulk::{array_text, copy_text, is_bulk};
 use super::plan::{ChangeBuffer, StatementBatch};
 use super::target::TargetTable;
 use super::{POLL_INTERVAL, WriterContext};
@@ -60,6 +61,23 @@ impl<'a> WriteTransaction<'a> {
                 self.values(&batch.rows, &self.table.all()),
             ),
         }
+    }
+
+    /// Whether one `COPY` writes all rows. A table that allows it has no key, and so no deletes.
+    fn uses_copy(&self) -> bool {
+        let rows = self.batches.iter().map(|batch| batch.rows.len()).sum();
+        self.target.has_copy() && is_bulk(rows, self.table.columns.len())
+    }
+
+    /// The types of a batch's arrays, if it is sent as such.
+    fn array_types(&self, batch: &StatementBatch) -> Option<&'a [u32]> {
+        let has_many_rows = !batch.deletes && is_bulk(batch.rows.len(), self.table.columns.len());
+        self.target.array_types().filter(|_| has_many_rows)
+    }
+
+    /// Whether it uses `COPY` or arrays.
+    pub(super) fn uses_bulk(&self) -> bool {
+        self.uses_copy() || self.batches.iter().any(|batch| self.array_types(batch).is_some())
     }
 
     /// Whether the delete at `row` would change other rows of the table through a foreign key.
@@ -167,11 +185,36 @@ impl<'a> WriteTransaction<'a> {
             Some(fence) => with_timeout(self.deadline, fence.begin(postgres, &begin)).await?,
             None => with_timeout(self.deadline, postgres.batch(&begin)).await?,
         }
-        // A statement is sent when its future is first polled, which `buffered` does in order.
-        let statements = stream::iter(self.batches).map(async |batch| {
+        if self.uses_copy() {
+            let pieces = self
+                .batches
+                .iter()
+                .map(|batch| copy_text(&self.changes.rows, &batch.rows));
+            let sql = self.target.sql(self.table).copy();
+            postgres.copy(&sql, pieces, self.deadline).await?;
+        } else {
+            self.execute_batches(postgres).await?;
+        }
+        match self.target.bulk.as_ref().filter(|_| self.uses_bulk()) {
+            Some(bulk) => with_timeout(self.deadline, postgres.require_version(self.table, bulk)).await,
+            None => Ok(()),
+        }
+    }
+
+    async fn execute_batch(&self, postgres: &Postgres, batch: &StatementBatch) -> Result<(), Error> {
+        let Some(types) = self.array_types(batch) else {
             let (sql, parameters) = self.statement(batch);
-            postgres.execute(&sql, &parameters).await
-        });
+            return postgres.execute(&sql, &parameters).await;
+        };
+        let array = |column| array_text(&self.changes.rows, &batch.rows, column);
+        let arrays: Vec<_> = (0..self.table.columns.len()).map(array).collect();
+        let sql = self.target.sql(self.table).put_arrays();
+        postgres.execute_arrays(&sql, self.table, types, &arrays).await
+    }
+
+    async fn execute_batches(&self, postgres: &Postgres) -> Result<(), Error> {
+        // A statement is sent when its future is first polled, which `buffered` does in order.
+        let statements = stream::iter(self.batches).map(|batch| self.execute_batch(postgres, batch));
         let mut answers = std::pin::pin!(statements.buffered(PIPELINED_MAX));
         while with_timeout(self.deadline, async { answers.next().await.transpose() })
             .await?
