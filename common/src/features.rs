@@ -47,6 +47,9 @@ pub const LOOKUP_STATES: u32 = 6;
 /// From this level on joins and Top-Ns keep wide rows in a row log.
 pub const ROW_LOG: u32 = 6;
 
+/// A job of this plan level omits the state that only rows after the end of an input could need.
+pub const ENDED_INPUTS: u32 = 6;
+
 /// From this level on a heartbeat's reply has the age of the leader's quorum, and workers search for a successor sooner. Below
 /// it, election timeouts do not shrink, because a successor could replace an attempt whose write lease is still confirmed.
 pub const QUORUM_AGES: u32 = 6;

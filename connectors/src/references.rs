@@ -411,6 +411,11 @@ impl Source for Deferred<Arc<dyn Source>> {
         self.planned.can_filter(condition)
     }
 
+    fn size_bytes(&self) -> Option<u64> {
+        let size = self.run(|table| Ok(self.connectors.source(table)?.size_bytes()));
+        size.ok()?.inner
+    }
+
     fn check(&self) -> CheckResult {
         self.check_with(|table| self.connectors.source(table)?.check())
     }

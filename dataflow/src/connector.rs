@@ -134,6 +134,11 @@ pub trait Source: Send + Sync {
         false
     }
 
+    /// About how large a bounded table is, if that is cheap to find out. A batch job reads smaller tables first. It may block.
+    fn size_bytes(&self) -> Option<u64> {
+        None
+    }
+
     /// A reader for one subtask. `restored` holds the state of every split of every former subtask (empty on a fresh
     /// start); the reader takes those that are its own: assignment is a pure function of (split id, parallelism).
     ///

@@ -11,6 +11,7 @@ mod connector_error;
 pub mod corrected_expressions;
 pub mod dead_letter;
 pub mod descriptor;
+pub mod ended_inputs;
 pub mod expr;
 pub mod failed_rows;
 pub mod graph;

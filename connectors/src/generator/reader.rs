@@ -69,6 +69,10 @@ impl Source for GeneratedSource {
         }
     }
 
+    fn size_bytes(&self) -> Option<u64> {
+        Some(self.generator.rows()?.saturating_mul(self.generator.row_bytes()))
+    }
+
     fn check(&self) -> CheckResult {
         Ok(Vec::new())
     }

@@ -61,6 +61,10 @@ impl Source for TruncatingSource {
         self.inner.can_filter(condition)
     }
 
+    fn size_bytes(&self) -> Option<u64> {
+        self.inner.size_bytes()
+    }
+
     fn check(&self) -> CheckResult {
         self.inner.check()
     }

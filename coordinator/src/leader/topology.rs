@@ -33,6 +33,8 @@ pub struct JobTopology {
     pub needs_initial_checkpoint: bool,
     /// A source needs its newest positions for a fallback, so each manifest has a copy.
     pub needs_newest_positions: bool,
+    /// [`JobGraph::may_omit_final_state`].
+    pub may_omit_final_state: bool,
     /// For its manifests, by which other scripts find its state.
     pub description: JobDescription,
 }
@@ -106,6 +108,7 @@ impl JobTopology {
                 table.guarantee == SinkGuarantee::Transactional || table.descriptor.delaying_options.is_some()
             }),
             is_query: graph.sinks().any(|(_, table)| table.connector == COLLECT),
+            may_omit_final_state: graph.may_omit_final_state(),
             fingerprint: graph.fingerprint(),
             description: JobDescription::of(graph),
             max_parallelism: graph.max_parallelism,
@@ -153,6 +156,7 @@ impl JobTopology {
             commits_output: true,
             needs_initial_checkpoint: false,
             needs_newest_positions: false,
+            may_omit_final_state: false,
             description: JobDescription::decode(&manifest.description).unwrap_or_default(),
         }
     }

@@ -88,6 +88,8 @@ pub struct InFlight {
     pub ends_input: bool,
     /// It was to end the attempt, but a sink holds changes until it is complete. The next one finds those written.
     pub is_preliminary: bool,
+    /// It is final, and its tasks write no keyed state.
+    pub omits_state: bool,
     /// It is taken for a stop: sources read nothing after its barrier.
     pub pauses_sources: bool,
     pub triggered_ms: UnixMillis,
@@ -460,6 +462,7 @@ impl CheckpointTracker {
             is_final: all_finished,
             ends_input: all_finished || self.held.is_draining,
             is_preliminary: false,
+            omits_state: false,
             pauses_sources: self.stop.is_some(),
             triggered_ms: wall_ms,
             expected: tasks.clone(),
@@ -473,6 +476,13 @@ impl CheckpointTracker {
             is_final: all_finished,
         });
         steps
+    }
+
+    /// The checkpoint that has just been triggered needs no keyed state if it is the final one.
+    pub fn omit_final_state(&mut self) {
+        if let Some(c) = &mut self.in_flight {
+            c.omits_state = c.is_final;
+        }
     }
 
     /// Whether it is time for the next checkpoint. Only then does [`Self::tick`] read its `tasks`.
@@ -663,6 +673,7 @@ impl CheckpointTracker {
                 is_final: false,
                 ends_input: false,
                 is_preliminary: false,
+                omits_state: false,
                 pauses_sources: false,
                 triggered_ms,
                 expected: BTreeSet::new(),

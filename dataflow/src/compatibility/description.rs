@@ -62,6 +62,12 @@ pub struct OperatorDescription {
     /// [`crate::outdated_state::OutdatedState::has_former_values`].
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub has_former_values: bool,
+    /// [`JobGraph::closing_inputs`].
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub closing_inputs: Vec<usize>,
+    /// The checkpoint is a final one that lacks its state.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub is_omitted: bool,
 }
 
 /// The state of an operator, or the rows that a sink has written.
@@ -240,7 +246,11 @@ impl OperatorDescription {
 impl JobDescription {
     #[must_use]
     pub fn of(graph: &JobGraph) -> Self {
-        let nodes = graph.vertices.iter().flat_map(|vertex| &vertex.chain);
+        let nodes = graph.vertices.iter().flat_map(|vertex| {
+            let closing_inputs =
+                std::iter::once(graph.closing_inputs(vertex)).chain(std::iter::repeat(Vec::new()));
+            vertex.chain.iter().zip(closing_inputs)
+        });
         let [literal, canonical] = [false, true].map(|is_canonical| {
             let rules = LineageRules {
                 is_canonical,
@@ -259,17 +269,18 @@ impl JobDescription {
                 ..literal?
             })
         });
-        let operators = nodes
-            .zip(graph.identities())
-            .zip(details)
-            .map(|((node, identity), details)| OperatorDescription {
+        let operators = nodes.zip(graph.identities()).zip(details).map(
+            |(((node, closing_inputs), identity), details)| OperatorDescription {
                 details,
                 uid: identity.uid,
                 name: node.name.clone(),
                 lines: node.lines.clone(),
                 state: identity.state,
                 has_former_values: node.outdated.has_former_values,
-            });
+                closing_inputs,
+                is_omitted: false,
+            },
+        );
         let plan_level = graph.settings.get(options::PLAN_LEVEL.info.key);
         let plan_level = plan_level.and_then(|level| level.parse().ok());
         let rules_of_level = PlanRules::from_stored(plan_level, true, "");
@@ -340,6 +351,8 @@ impl JobDescription {
                 continue;
             };
             own.has_former_values |= stored.has_former_values;
+            own.is_omitted = stored.is_omitted;
+            own.closing_inputs.clone_from(&stored.closing_inputs);
             // A savepoint's script hides its secrets, so only the stored description identifies the tables.
             if let Some((own, stored)) = own.details.as_mut().zip(stored.details.as_ref()) {
                 own.table.clone_from(&stored.table);
@@ -380,6 +393,17 @@ impl JobDescription {
     #[must_use]
     pub fn after_mapping(mut self, mapping: &[u8]) -> Self {
         self.history = super::StateMapping::decode(mapping).unwrap_or_default().history;
+        self
+    }
+
+    /// The same for a final checkpoint that omits the state of operators with [`crate::graph::OperatorNode::has_keyed_state`].
+    #[must_use]
+    pub fn without_keyed_state(mut self) -> Self {
+        for operator in &mut self.operators {
+            let details = operator.details.as_ref();
+            operator.is_omitted =
+                details.is_some_and(|details| details.table.is_none() && !details.keys.is_empty());
+        }
         self
     }
 

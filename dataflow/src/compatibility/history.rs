@@ -3,6 +3,7 @@
 
 use super::{OperatorMapping, PartsMapping};
 use serde::{Deserialize, Serialize};
+use std::collections::BTreeSet;
 
 /// The earlier layouts of one operator's state.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -23,6 +24,9 @@ pub struct StateHistory {
     /// An update or a restore has left it without some rows: [`super::StateMapping::leaves_rows_missing`].
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub misses_rows: bool,
+    /// The inputs that were exhausted, and whose further rows would need state that was not stored ([`crate::ended_inputs`]).
+    #[serde(skip_serializing_if = "BTreeSet::is_empty")]
+    pub ended_inputs: BTreeSet<usize>,
 }
 
 /// What was last changed at the returned time or before has expired by a TTL. See [`StateHistory::ttl_from_ms`].
@@ -37,9 +41,13 @@ impl StateHistory {
     /// Adds an edit of state whose furthest subtask had reached `clock_ms`.
     pub fn push(&mut self, edit: &OperatorMapping, clock_ms: i64) {
         self.has_former_values |= edit.has_former_values;
+        if edit.reopens_inputs {
+            self.ended_inputs.clear();
+        }
         if edit.layout.iter().any(|input| input.is_swapped) {
             self.layouts.iter_mut().for_each(|layout| layout.reverse());
             self.expired_ms.reverse();
+            self.ended_inputs = self.ended_inputs.iter().map(|input| input ^ 1).collect();
         }
         if !edit.layout.is_empty() {
             for layout in &mut self.layouts {

@@ -79,6 +79,9 @@ pub struct OperatorMapping {
     /// It starts empty, and its backfill has all rows.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub is_rebuilt: bool,
+    /// The report has a loss for its [`super::StateHistory::ended_inputs`], which may get rows again.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub reopens_inputs: bool,
 }
 
 /// How an operator reads the state that its counterpart had later than the restored checkpoint.

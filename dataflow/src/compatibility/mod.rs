@@ -21,6 +21,7 @@
 //! | `returning.rs` | what keeps upsert tables right if an update fails |
 //! | `steps.rs` | what the user resets, and the other steps around a comparison |
 //! | `source_edits.rs` | what edited options do to a source that keeps its positions |
+//! | `reopened_inputs.rs` | which edits need state that was not stored after the end of an input |
 //! | `resnapshots.rs` | which sources read their snapshot again |
 //! | `takeover.rs` | what may happen to a job that is muted for a takeover |
 //! | `replanning.rs` | which plan rules a job gets, and what other rules change |
@@ -43,6 +44,7 @@ mod mapping;
 mod matching;
 mod outcome;
 mod reach;
+mod reopened_inputs;
 pub(crate) mod replanning;
 mod report;
 mod resnapshots;

@@ -2,7 +2,7 @@
 
 use super::{
     Comparison, JobDescription, OperatorDescription, OperatorMapping, StateEntry, StateOutcome, compare,
-    replanning, resnapshots, source_edits, takeover,
+    reopened_inputs, replanning, resnapshots, source_edits, takeover,
 };
 use crate::graph::{JobGraph, OperatorNode};
 use crate::operator::{BuiltInAggregation, OperatorSpec, UserAggregateSpec};
@@ -96,6 +96,7 @@ pub fn compare_with(
     }
     source_edits::mark(&mut comparison, stored, planned);
     resnapshots::mark(&mut comparison, planned, &(&options.resnapshots | &read_again));
+    reopened_inputs::mark(&mut comparison, stored, planned);
     replanning::mark(&mut comparison, stored, planned);
     takeover::mark(&mut comparison, stored, planned, options.takeover_end.as_ref());
     comparison

@@ -1143,6 +1143,9 @@ pub struct Trigger {
     pub rewrite_before: u64,
     #[prost(string, repeated, tag = "61")]
     pub missing_objects: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    /// With final: nothing will restore keyed state, so tasks whose inputs are exhausted write none. Since release 0.6.0.
+    #[prost(bool, tag = "62")]
+    pub omits_state: bool,
 }
 /// The attempt's sources end as if their input had, so that every window fires.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]

@@ -237,9 +237,12 @@ impl Agent {
                 let writer = self.uploads.writer(key);
                 writer.set_urgent(trigger.pause_sources);
                 writer.exclude(CheckpointId(trigger.rewrite_before), &trigger.missing_objects);
-                engine.trigger(job, attempt, checkpoint, trigger.r#final);
+                engine.trigger(job, attempt, checkpoint, trigger.omits_state);
             }
-            AttemptCommand::Drain => self.services.source_pauses.drain(job),
+            AttemptCommand::Drain => {
+                engine.announce_drain(job, attempt);
+                self.services.source_pauses.drain(job);
+            }
             AttemptCommand::Abort(checkpoint) => {
                 self.uploads.decided(key, checkpoint);
                 engine.abort_checkpoint(job, attempt, checkpoint);

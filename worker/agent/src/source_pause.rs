@@ -118,6 +118,10 @@ impl Source for PausableSource {
         self.source.can_filter(condition)
     }
 
+    fn size_bytes(&self) -> Option<u64> {
+        self.source.size_bytes()
+    }
+
     fn reader(
         &self,
         context: SourceContext,

@@ -4,9 +4,11 @@
 mod chain;
 mod channels;
 mod later;
+mod turns;
 
 use super::api::Deployment;
 use super::debloating::debloating;
+use super::ended_inputs::InputEnds;
 use super::error::EngineError;
 use super::events::EventQueue;
 use super::rejections::TaskRejections;
@@ -120,6 +122,9 @@ struct TaskBuilder<'a> {
     heartbeat_timeout: Duration,
     debloating: Option<Debloating>,
     alignment: AlignmentGroups,
+    /// [`holdfast_dataflow::graph::JobGraph::tracks_exhaustion`].
+    tracks_exhaustion: bool,
+    awaited: Vec<turns::AwaitedInput>,
 }
 
 /// Builds all tasks of the deployment's slots here.
@@ -141,6 +146,8 @@ pub fn build(deployment: &Deployment, env: &BuildEnvironment) -> Result<BuiltTas
         first_channel: channels::number_channels(deployment)?,
         marker_edges: deployment.graph.marker_edges(),
         tracks_replay: deployment.graph.has_constrained_sink(),
+        tracks_exhaustion: deployment.graph.tracks_exhaustion(),
+        awaited: Vec::new(),
         watermark_demand: WatermarkDemand::of(
             &deployment.graph,
             deployment.settings.get(&WATERMARK_INTERVAL)?,
@@ -154,6 +161,7 @@ pub fn build(deployment: &Deployment, env: &BuildEnvironment) -> Result<BuiltTas
         builder.backend.chunk_sizes.logged_row_bytes_min = usize::MAX;
     }
     builder.make_cells();
+    builder.awaited = builder.awaited_inputs()?;
     let mut tasks = Vec::new();
     for vertex in &deployment.graph.vertices {
         for subtask in vertex.subtasks_in(&deployment.my_slots) {
@@ -335,6 +343,7 @@ impl TaskBuilder<'_> {
             None => TaskInput::Inputs(self.gate(vertex, subtask, last, watermark_ms)?),
         };
         let mut nodes = Vec::new();
+        let mut first_history = None;
         for (node, inputs) in deployment
             .graph
             .operators(vertex)
@@ -363,6 +372,7 @@ impl TaskBuilder<'_> {
             let (operator, watermark) = self
                 .operator(vertex, node, &inputs, &cell, &inherited, &rejections)
                 .map_err(|e| e.at_operator(&node.name))?;
+            first_history.get_or_insert_with(|| StateHistory::clone(&inherited.history));
             nodes.push(ChainNode {
                 uid: node.uid.clone(),
                 label: operator_label(&node.name, &node.lines),
@@ -373,7 +383,14 @@ impl TaskBuilder<'_> {
                 event_time: node.spec.semantics().event_time,
             });
         }
+        // The sources that had ended at a restored checkpoint may have been drained.
+        let announces = self.tracks_exhaustion
+            && source.is_none_or(|(spec, _)| spec.bounded && !state.is_some_and(|state| state.has_ended));
+        let history = first_history.filter(|_| source.is_none()).unwrap_or_default();
         Ok(StreamTask::new(TaskParts {
+            ends: InputEnds::new(&deployment.graph, vertex, announces, history)
+                .releasing(self.latches_of(vertex)),
+            turn: self.turn_of(vertex),
             chain: Chain::new(nodes, cell.meters.clone()).pausing_if(!deployment.graph.is_muted()),
             cell,
             head,

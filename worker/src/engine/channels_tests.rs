@@ -157,7 +157,7 @@ impl Sender {
     fn emit(&mut self, shape: &Shape, random: &mut SeededRandom) {
         let (output, sent) = (&mut self.output, &mut self.sent);
         let emitted = match random.below(12) {
-            _ if self.events_left == 0 => output.watermark(END_WATERMARK).and_then(|()| output.end()),
+            _ if self.events_left == 0 => output.watermark(END_WATERMARK).and_then(|()| output.end(false)),
             0 => {
                 sent.checkpoint += 1;
                 output.barrier(Barrier {

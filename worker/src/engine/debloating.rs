@@ -85,20 +85,25 @@ fn checkpoint_interval(
     deployment: &Deployment,
     registry: &dyn ConnectorRegistry,
 ) -> Result<Option<Duration>, EngineError> {
-    let settings = &deployment.settings;
+    let interval = deployment.settings.get(&CHECKPOINT_INTERVAL)?;
+    let min_pause = deployment.settings.get(&CHECKPOINT_MIN_PAUSE)?;
+    Ok((!is_batch(deployment, registry)? && !interval.is_zero()).then_some(interval.max(min_pause)))
+}
+
+pub(super) fn is_batch(
+    deployment: &Deployment,
+    registry: &dyn ConnectorRegistry,
+) -> Result<bool, EngineError> {
     let mut operators = deployment.graph.vertices.iter().flat_map(|vertex| &vertex.chain);
-    let mode = settings.get(&RUNTIME_MODE)?;
-    let is_batch = mode.eq_ignore_ascii_case("BATCH")
+    let mode = deployment.settings.get(&RUNTIME_MODE)?;
+    Ok(mode.eq_ignore_ascii_case("BATCH")
         || mode.eq_ignore_ascii_case("AUTOMATIC")
             && operators.all(|node| match &node.spec {
                 OperatorSpec::Source(spec) => registry
                     .source(&spec.table)
                     .is_ok_and(|source| source.properties().is_bounded),
                 _ => true,
-            });
-    let interval = settings.get(&CHECKPOINT_INTERVAL)?;
-    let min_pause = settings.get(&CHECKPOINT_MIN_PAUSE)?;
-    Ok((!is_batch && !interval.is_zero()).then_some(interval.max(min_pause)))
+            }))
 }
 
 #[cfg(test)]

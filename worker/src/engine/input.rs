@@ -36,6 +36,8 @@ pub struct InputChannel {
     oldest_round: u64,
     /// The last grant that was sent to the sender.
     granted: Option<Grant>,
+    /// It has brought [`Signal::Exhausted`].
+    is_exhausted: bool,
 }
 
 impl InputChannel {
@@ -53,6 +55,7 @@ impl InputChannel {
             resume_ms: NO_WATERMARK,
             oldest_round: 0,
             granted: None,
+            is_exhausted: false,
         }
     }
 
@@ -118,6 +121,8 @@ pub struct InputGate {
     rounds: Rounds,
     /// How many channels have brought [`Signal::CaughtUp`].
     caught_up_count: usize,
+    /// The input whose last channel has just ended.
+    ended_input: Option<usize>,
 }
 
 impl InputGate {
@@ -147,6 +152,7 @@ impl InputGate {
             barrier: None,
             rounds: Rounds::default(),
             caught_up_count: 0,
+            ended_input: None,
         }
     }
 
@@ -183,6 +189,19 @@ impl InputGate {
     #[must_use]
     pub fn has_caught_up(&self) -> bool {
         self.caught_up_count == self.channels.len()
+    }
+
+    /// The input that the last poll has ended, if any, and whether it is exhausted.
+    pub fn take_ended_input(&mut self) -> Option<(usize, bool)> {
+        let input = self.ended_input.take()?;
+        let mut own = self.channels.iter().filter(|channel| channel.input == input);
+        Some((input, own.all(|channel| channel.is_exhausted)))
+    }
+
+    /// Whether every channel has brought [`Signal::Exhausted`].
+    #[must_use]
+    pub fn is_exhausted(&self) -> bool {
+        self.channels.iter().all(|channel| channel.is_exhausted)
     }
 
     fn update_oldest_round(&mut self) {
@@ -261,7 +280,7 @@ impl InputGate {
     fn can_accumulate(&self, at: usize, signal: Signal) -> bool {
         match signal {
             Signal::Watermark(_) => !self.channels[at].idle,
-            Signal::Rounds(_) | Signal::CaughtUp => true,
+            Signal::Rounds(_) | Signal::CaughtUp | Signal::Exhausted => true,
             Signal::Barrier(barrier) => {
                 self.aligning == Some(barrier.checkpoint) && self.aligner.open_count() > 1
             }
@@ -347,10 +366,14 @@ impl InputGate {
                 self.rounds.newest = self.rounds.newest.max(rounds.newest);
             }
             Signal::CaughtUp => self.caught_up_count += 1,
+            Signal::Exhausted => channel.is_exhausted = true,
             Signal::Barrier(barrier) => return Some(self.take_barrier(at, barrier, now_ms)),
             Signal::Marker(marker) => return Some(InputPoll::Marker(marker)),
             Signal::End => {
+                let input = channel.input;
                 let outcome = self.aligner.on_end(at);
+                let mut own = (0..self.channels.len()).filter(|other| self.channels[*other].input == input);
+                self.ended_input = own.all(|other| self.aligner.has_ended(other)).then_some(input);
                 self.update_oldest_round();
                 return Some(self.on_alignment(outcome, now_ms));
             }

@@ -38,12 +38,14 @@ mod build;
 mod capture;
 mod dead_letters;
 mod debloating;
+mod ended_inputs;
 mod error;
 mod events;
 mod input;
 mod memory;
 mod output;
 mod partition;
+mod read_order;
 mod rejections;
 pub mod remap;
 mod restore;
@@ -360,13 +362,22 @@ impl TaskEngine {
         });
     }
 
-    /// Injects a barrier into the attempt's sources, and into tasks whose inputs have all ended. A final checkpoint is
-    /// an ordinary one for tasks: what makes it final is that all of them have ended.
-    pub fn trigger(&self, job: JobId, attempt: AttemptId, checkpoint: CheckpointId, _is_final: bool) {
+    /// Injects a barrier into the attempt's sources, and into tasks whose inputs have all ended. See [`Mail::OmitState`] for
+    /// `omits_state`.
+    pub fn trigger(&self, job: JobId, attempt: AttemptId, checkpoint: CheckpointId, omits_state: bool) {
         self.inner.with(job, attempt, |a| {
             a.checkpoint_seen = a.checkpoint_seen.max(checkpoint);
+            if omits_state {
+                a.cells.iter().for_each(|c| c.send(Mail::OmitState(checkpoint)));
+            }
             a.cells.iter().for_each(|c| c.send(Mail::Trigger(checkpoint)));
         });
+    }
+
+    /// Must precede a drain of the attempt's readers, so that their ends do not count as those of their inputs.
+    pub fn announce_drain(&self, job: JobId, attempt: AttemptId) {
+        self.inner
+            .with(job, attempt, |a| a.cells.iter().for_each(|c| c.set_drained()));
     }
 
     /// The checkpoint will not complete.

@@ -558,12 +558,15 @@ impl TaskOutput {
         self.broadcast(signal)
     }
 
-    /// Nothing follows.
+    /// Nothing follows. See [`Signal::Exhausted`] for `is_exhausted`.
     ///
     /// # Errors
     /// If a destination is gone.
-    pub fn end(&mut self) -> Result<(), OperatorError> {
+    pub fn end(&mut self, is_exhausted: bool) -> Result<(), OperatorError> {
         self.send_held_watermark()?;
+        if is_exhausted {
+            self.broadcast(Signal::Exhausted)?;
+        }
         self.broadcast(Signal::End)
     }
 }

@@ -4,9 +4,11 @@
 mod checkpoint;
 mod input;
 
+use super::ended_inputs::InputEnds;
 use super::events::EventQueue;
 use super::input::InputGate;
 use super::output::TaskOutput;
+use super::read_order::SourceTurn;
 use super::rejections::TaskRejections;
 use crate::flow::cell::{Mail, TaskCell};
 use crate::flow::debloat::{Debloater, Debloating, WaitReason};
@@ -120,6 +122,10 @@ pub struct StreamTask {
     /// It has yet to announce that its input has caught up.
     is_replaying: bool,
     debloater: Option<Debloater>,
+    ends: InputEnds,
+    turn: SourceTurn,
+    /// See [`Mail::OmitState`].
+    stateless: Option<CheckpointId>,
 }
 
 /// What a task is made of.
@@ -149,6 +155,9 @@ pub struct TaskParts {
     pub is_replaying: bool,
     /// How buffers are bounded by time, if they are.
     pub debloating: Option<Debloating>,
+    pub ends: InputEnds,
+    /// What its source waits for.
+    pub turn: SourceTurn,
 }
 
 impl StreamTask {
@@ -190,6 +199,9 @@ impl StreamTask {
             is_held: parts.is_held && !parts.is_dry_run,
             rounds: parts.has_rounds.then(Rounds::default),
             is_replaying: parts.is_replaying,
+            ends: parts.ends,
+            turn: parts.turn,
+            stateless: None,
         }
     }
 
@@ -405,6 +417,7 @@ impl StreamTask {
                     }
                 }
                 Mail::Trigger(checkpoint) => self.triggered = self.triggered.max(Some(checkpoint)),
+                Mail::OmitState(checkpoint) => self.stateless = Some(checkpoint),
                 Mail::Abort(checkpoint) => {
                     self.cell.checkpoints.on_abort(checkpoint);
                     self.last = self.last.max(checkpoint);
@@ -456,7 +469,11 @@ impl StreamTask {
                 if !self.chain.poll_close()? {
                     return Ok(Activity::AwaitsWake);
                 }
-                self.output.end()?;
+                let is_exhausted = match &self.head {
+                    TaskInput::Source(..) => !self.cell.is_drained(),
+                    TaskInput::Inputs(gate) => gate.is_exhausted(),
+                };
+                self.output.end(self.ends.on_end(is_exhausted))?;
                 self.phase = TaskPhase::Ended;
                 if self.cell.set_status(TaskStatus::Finished) {
                     self.events.status(&self.cell.id, TaskStatus::Finished, None);

@@ -31,6 +31,7 @@ const MARKER: u8 = 13;
 const SHARED: u8 = 14;
 const PACKETS: u8 = 15;
 const CAUGHT_UP: u8 = 16;
+const EXHAUSTED: u8 = 17;
 
 /// The first byte of a marker's payload.
 const SNAPSHOT_BEGIN: u8 = 0;
@@ -319,6 +320,7 @@ fn put_signal(payload: &mut BytesMut, signal: Signal) -> u8 {
         }
         Signal::Idle => IDLE,
         Signal::CaughtUp => CAUGHT_UP,
+        Signal::Exhausted => EXHAUSTED,
         Signal::Barrier(barrier) => {
             payload.put_u64_le(barrier.checkpoint.0);
             payload.put_u64_le(barrier.last_completed.0);
@@ -385,6 +387,7 @@ fn take_signal(kind: u8, rest: &mut &[u8]) -> Result<Signal, FrameError> {
         WATERMARK => Signal::Watermark(take_u64(rest)? as i64),
         IDLE => Signal::Idle,
         CAUGHT_UP => Signal::CaughtUp,
+        EXHAUSTED => Signal::Exhausted,
         BARRIER => Signal::Barrier(Barrier {
             checkpoint: CheckpointId(take_u64(rest)?),
             last_completed: CheckpointId(take_u64(rest)?),
@@ -502,6 +505,7 @@ mod tests {
             }),
             Signal::Marker(SnapshotMarker::DoubtfulEnd(7 << 40)),
             Signal::CaughtUp,
+            Signal::Exhausted,
             Signal::End,
         ] {
             all.push(Frame::Event {

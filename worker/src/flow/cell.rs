@@ -47,6 +47,8 @@ pub enum Mail {
     Start,
     /// Take part in a checkpoint.
     Trigger(CheckpointId),
+    /// This checkpoint is the job's last, and needs no keyed state. It precedes the trigger.
+    OmitState(CheckpointId),
     /// A checkpoint is given up.
     Abort(CheckpointId),
     /// There is no leader: stop aligning the checkpoint whose barriers have not all arrived.
@@ -155,6 +157,7 @@ pub struct TaskCell {
     /// The task is gone from its slot.
     gone: AtomicBool,
     source_waits: AtomicBool,
+    drained: AtomicBool,
     mail: Mutex<VecDeque<Mail>>,
     has_mail: AtomicBool,
     blocked_row: Mutex<Option<BlockedRow>>,
@@ -180,6 +183,7 @@ impl TaskCell {
             cancelled: AtomicBool::new(false),
             gone: AtomicBool::new(false),
             source_waits: AtomicBool::new(false),
+            drained: AtomicBool::new(false),
             mail: Mutex::new(VecDeque::new()),
             has_mail: AtomicBool::new(false),
             blocked_row: Mutex::new(None),
@@ -239,6 +243,17 @@ impl TaskCell {
     #[must_use]
     pub fn is_cancelled(&self) -> bool {
         self.cancelled.load(Ordering::Acquire)
+    }
+
+    /// The task's source is about to be ended by a drain.
+    pub fn set_drained(&self) {
+        self.drained.store(true, Ordering::SeqCst);
+    }
+
+    /// Whether the end of the task's source may be that of a drain.
+    #[must_use]
+    pub fn is_drained(&self) -> bool {
+        self.drained.load(Ordering::SeqCst)
     }
 
     /// The slot has dropped the task.

@@ -27,5 +27,8 @@ pub enum Signal {
     /// The sender has passed on all that its sources had when the attempt began. It is sent once, before [`Self::End`], in jobs
     /// with [`holdfast_dataflow::graph::JobGraph::has_constrained_sink`].
     CaughtUp,
+    /// All sources before the sender have reached their own ends, and were not drained. It comes right before [`Self::End`], in
+    /// jobs with [`holdfast_dataflow::graph::JobGraph::tracks_exhaustion`].
+    Exhausted,
     End,
 }

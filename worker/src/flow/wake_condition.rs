@@ -57,7 +57,7 @@ impl WakeCondition {
             Signal::Barrier(barrier) => {
                 self.aligning != Some(barrier.checkpoint) || self.unaligned.arrive(channel)
             }
-            Signal::Idle | Signal::Marker(_) | Signal::CaughtUp | Signal::End => true,
+            Signal::Idle | Signal::Marker(_) | Signal::CaughtUp | Signal::Exhausted | Signal::End => true,
         }
     }
 }

@@ -338,16 +338,21 @@ impl Chain {
         Ok(all)
     }
 
-    /// Captures every operator's state, with its uid.
+    /// Captures every operator's state, with its uid. With `omits_first`, that of the first one is empty.
     ///
     /// # Errors
     /// The first operator's refusal.
     pub fn snapshot(
         &mut self,
         checkpoint: CheckpointId,
+        omits_first: bool,
     ) -> Result<Vec<(String, OperatorSnapshot)>, SnapshotError> {
         let mut all = Vec::with_capacity(self.nodes.len());
         for (index, node) in (self.first..).zip(&mut self.nodes) {
+            if omits_first && index == self.first {
+                all.push((node.uid.clone(), OperatorSnapshot::default()));
+                continue;
+            }
             self.watch.switch(index);
             let snapshot = node.operator.snapshot(checkpoint).map_err(|e| match e {
                 SnapshotError::Declined(reason) => {

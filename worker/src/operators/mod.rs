@@ -211,6 +211,8 @@ pub enum TaskNotice<'a> {
     EndOfReplay,
     /// The source of the rows has sent a marker ([`holdfast_dataflow::graph::JobGraph::marker_edges`]). No output is due.
     Marker(SnapshotMarker),
+    /// One of the [`holdfast_dataflow::graph::JobGraph::closing_inputs`] of the task's join is exhausted.
+    InputClosed(usize),
     /// The result of a prepare job. Only the operator that has made the job gets it.
     Prepared(CheckpointId, &'a [Committable]),
     /// A checkpoint is complete in the log.

@@ -28,6 +28,8 @@ pub struct OperatorContext<'a> {
     /// The schema of what it emits.
     pub output: &'a SchemaRef,
     pub retractions: &'a RetractionRule,
+    /// [`holdfast_dataflow::graph::JobGraph::closing_inputs`] of its vertex.
+    pub closing_inputs: Vec<usize>,
     /// Its job, if that blocks at a retraction which finds no row ([`holdfast_dataflow::outdated_state`]).
     pub blocked_job: Option<JobId>,
     /// The loss that such a retraction is otherwise, if nothing explains it ([`holdfast_dataflow::unknown_retractions`]).

@@ -273,7 +273,10 @@ impl Operator for SinkOperator {
                 self.prepared(checkpoint, committables.to_vec())
             }
             TaskNotice::CheckpointComplete(checkpoint) => self.notify_checkpoint_complete(checkpoint),
-            TaskNotice::EndOfReplay | TaskNotice::MiniBatchLimit(_) | TaskNotice::Marker(_) => {}
+            TaskNotice::EndOfReplay
+            | TaskNotice::MiniBatchLimit(_)
+            | TaskNotice::Marker(_)
+            | TaskNotice::InputClosed(_) => {}
         }
         Ok(())
     }

@@ -394,6 +394,10 @@ impl Source for TextTable {
         }
     }
 
+    fn size_bytes(&self) -> Option<u64> {
+        Some(self.rows.iter().map(|row| row.len() as u64).sum())
+    }
+
     fn reader(
         &self,
         context: SourceContext,

@@ -225,6 +225,11 @@ impl Source for FileSource {
             && !condition.field.data_type().is_nested()
     }
 
+    fn size_bytes(&self) -> Option<u64> {
+        let files = self.table_for_reader().ok()?.files().ok()?;
+        Some(files.values().map(|file| file.stat.size).sum())
+    }
+
     fn check(&self) -> CheckResult {
         let table = self.table_for_reader()?;
         let files = table.files()?;

@@ -11,7 +11,7 @@ use crate::leader::tracker::{CheckpointPhase, Decided, InFlight, TrackerStep};
 use holdfast_common::limits::CHECKPOINT_ID_BLOCK;
 use holdfast_common::{CheckpointId, Incarnation};
 use holdfast_machine::command::{Command, Response};
-use holdfast_machine::operations::OperationKind;
+use holdfast_machine::operations::{Operation, OperationKind};
 use holdfast_machine::state::{Attempt, Checkpoint, Job, JobStatus};
 use holdfast_proto::control::coordinator_message::Body;
 use holdfast_proto::control::{AbortCheckpoint, CheckpointComplete, Trigger};
@@ -200,6 +200,17 @@ fn apply_step(ctx: &mut Ctx<'_>, step: TrackerStep) {
             ctx.propose(Purpose::Reserve, command);
         }
         TrackerStep::Trigger { .. } => {
+            // A savepoint or an update could take the checkpoint's state.
+            let is_unwanted = !job.operations.iter().any(Operation::is_open);
+            if is_unwanted
+                && ctx
+                    .shared
+                    .plans
+                    .shape()
+                    .is_some_and(|shape| shape.may_omit_final_state)
+            {
+                ctx.shared.tracker.omit_final_state();
+            }
             if let Some(c) = ctx.shared.tracker.in_flight() {
                 ctx.shared.operations.checkpoint_triggered(job, c);
                 ctx.broadcast(trigger_body(ctx, c));
@@ -321,6 +332,7 @@ fn trigger_body(ctx: &Ctx<'_>, c: &InFlight) -> Body {
         attempt: c.attempt.0,
         checkpoint: c.id.0,
         r#final: c.is_final,
+        omits_state: c.omits_state,
         pause_sources: c.pauses_sources,
         rewrite_before,
         missing_objects,

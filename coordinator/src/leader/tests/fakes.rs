@@ -168,6 +168,7 @@ impl TopologyPlanner for FixedPlan {
             commits_output: true,
             needs_initial_checkpoint: false,
             needs_newest_positions: false,
+            may_omit_final_state: false,
             fingerprint: job.fingerprint.clone(),
             max_parallelism: job.max_parallelism,
             vertices: (0..2)

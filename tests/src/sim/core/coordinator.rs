@@ -549,6 +549,7 @@ impl Simulation {
             commits_output: true,
             needs_initial_checkpoint: false,
             needs_newest_positions: false,
+            may_omit_final_state: false,
             description: Default::default(),
             fingerprint: record.fingerprint.clone(),
             max_parallelism: record.max_parallelism,

@@ -115,7 +115,7 @@ pub async fn inventory(location: &str, stores: &StoreSettings) -> Result<Savepoi
             bytes: bytes.get(&operator.uid).copied().unwrap_or(0),
             create_table: None,
         };
-        if operator.details.is_some() || operator.kind() == "source" {
+        if !operator.is_omitted && (operator.details.is_some() || operator.kind() == "source") {
             let stored = StoredOperator::open(&savepoint, operator).await?;
             listed.create_table = Some(create_table(&savepoint.url, &operator.uid, &stored));
             let count = move || {

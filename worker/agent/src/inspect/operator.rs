@@ -50,6 +50,11 @@ impl StoredOperator {
                 operator.uid
             ))
         };
+        if operator.is_omitted {
+            let reason = "its job had read all its input, and has not stored this state; set \
+                          'table.exec.state.keep-after-end' to keep it";
+            return Err(unreadable(reason.to_owned()));
+        }
         let is_source = operator.kind() == "source";
         let fields = match &operator.details {
             _ if is_source => vec![

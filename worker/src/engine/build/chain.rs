@@ -355,6 +355,7 @@ impl TaskBuilder<'_> {
             inputs,
             output: &node.schema,
             retractions: &node.retractions,
+            closing_inputs: self.deployment.graph.closing_inputs(vertex),
             has_former_values,
             blocked_job: (is_outdated && !self.expects_missing_rows(node, &inherited.history))
                 .then_some(self.deployment.job),

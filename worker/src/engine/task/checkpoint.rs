@@ -173,13 +173,15 @@ impl StreamTask {
             });
         }
         let (mut prepares, mut pending) = (Vec::new(), Vec::new());
-        for (uid, snapshot) in self.chain.snapshot(checkpoint)? {
+        let omits_state = self.stateless == Some(checkpoint) && self.ends.can_omit_state();
+        for (uid, snapshot) in self.chain.snapshot(checkpoint, omits_state)? {
             prepares.extend(snapshot.prepare.map(|job| (uid.clone(), job)));
             if !snapshot.pending.is_empty() {
                 pending.push((uid.clone(), snapshot.pending));
             }
             operators.push(CapturedOperator {
-                history: self.chain.history_of(&uid),
+                history: (self.ends.history_of(&uid, omits_state))
+                    .unwrap_or_else(|| self.chain.history_of(&uid)),
                 uid,
                 keyed: snapshot.keyed,
                 operator: snapshot.operator,

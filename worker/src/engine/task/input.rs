@@ -23,6 +23,9 @@ impl StreamTask {
         if self.phase == TaskPhase::Created || self.is_held {
             return Ok(Activity::AwaitsWake);
         }
+        if let Some(wait) = self.turn.wait(now_ms) {
+            return Ok(Activity::WaitsFor(wait));
+        }
         let TaskInput::Source(_, head) = &mut self.head else {
             return Ok(Activity::AwaitsWake);
         };
@@ -148,6 +151,7 @@ impl StreamTask {
                 channel,
                 charge,
             } => {
+                self.ends.on_rows(input, &self.cell.counters.warnings)?;
                 self.count_in(Some(channel), rows.len(), bytes);
                 self.ahead_bytes += bytes;
                 let done = self.chain.process(input, rows, &mut self.output);
@@ -161,6 +165,11 @@ impl StreamTask {
             InputPoll::Aligned(outcome) => {
                 let barrier = gate.barrier();
                 let alignment_ms = gate.alignment_ms();
+                if let Some((input, is_exhausted)) = gate.take_ended_input()
+                    && self.ends.on_input_end(input, is_exhausted)
+                {
+                    self.chain.notify(TaskNotice::InputClosed(input))?;
+                }
                 if let Some(declined) = outcome.declined {
                     let reason = "the barrier of a newer checkpoint overtook it".to_owned();
                     self.events.declined(&self.cell.id, declined, reason, false);

@@ -1,5 +1,6 @@
 //! Creates a join, and reads its state from a savepoint.
 
+use super::ended::JoinEnds;
 use super::{Join, KeyRows};
 use crate::operators::Operator;
 use crate::operators::inspector::{CheckpointTable, StateInspector, StoredRows, fields_of};
@@ -29,6 +30,7 @@ impl OperatorFactory for JoinSpec {
             &context.runtime,
             context.unknown_retractions(has_ttl),
         )?;
+        join.ends = JoinEnds::new(&context.closing_inputs);
         join.failed_rows = context.failed_rows;
         Ok(Box::new(join))
     }

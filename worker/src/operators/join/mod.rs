@@ -17,7 +17,9 @@
 //! | `probe` | a batch that probes the other side's rows |
 //! | `pairs` | how it finds its pairs, and what they emit |
 //! | `existence` | the same for semi and anti joins that only ask whether the other side has a row |
+//! | `ended` | the rows that need not be stored after the end of an input |
 
+mod ended;
 mod existence;
 mod factory;
 mod pairs;
@@ -32,7 +34,8 @@ use super::conversions::RowConversion;
 use super::time::{times_ms, to_millis, window_closes_ms};
 use super::unknown_retractions::UnknownRetractions;
 use super::{
-    Collector, END_WATERMARK, FailedRows, NO_WATERMARK, Operator, OperatorError, RuntimeProperties, batch_of,
+    Collector, END_WATERMARK, FailedRows, NO_WATERMARK, Operator, OperatorError, RuntimeProperties,
+    TaskNotice, batch_of,
 };
 use crate::keys::canonical::KeyBatch;
 use crate::operators::processing_time::ProcessingTime;
@@ -47,6 +50,7 @@ use holdfast_dataflow::operator::{JoinKind, JoinSpec, JoinTime};
 use holdfast_dataflow::rows::{RowBatch, RowKind};
 use probe::ProbeBatch;
 use rows::KeyRows;
+use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -73,6 +77,7 @@ pub struct Join {
     late_rows: u64,
     unknown: UnknownRetractions,
     failed_rows: Option<FailedRows>,
+    ends: ended::JoinEnds,
 }
 
 /// Which rows of one side are emitted without a row of the other side.
@@ -142,6 +147,7 @@ impl Join {
             late_rows: 0,
             unknown,
             failed_rows: None,
+            ends: ended::JoinEnds::default(),
         })
     }
 
@@ -284,7 +290,10 @@ impl Operator for Join {
 
     fn on_rows(&mut self, side: usize, rows: RowBatch, out: &mut dyn Collector) -> Result<(), OperatorError> {
         let (rows, times_ms) = self.timed(side, rows)?;
-        self.keys.fill(&rows.batch, &self.spec.sides[side].keys)?;
+        let rows = self.keyed(side, rows)?;
+        if rows.is_empty() {
+            return Ok(());
+        }
         let mut slots = Vec::with_capacity(rows.len());
         // Else the search for pairs loads the keys as it goes. Rows must not expire then, since it holds their offsets.
         if self.tests_existence() || self.table.expires() || self.formerly_expired_ms != [i64::MIN; 2] {
@@ -336,6 +345,18 @@ impl Operator for Join {
             self.table.end_batch()?;
         }
         out.emit(rows)
+    }
+
+    fn on_notice(&mut self, notice: TaskNotice<'_>) -> Result<(), OperatorError> {
+        if let TaskNotice::InputClosed(input) = notice {
+            self.ends.on_closed(input);
+        }
+        Ok(())
+    }
+
+    fn after_restore(&mut self, watermark_ms: i64, _: &BTreeMap<u32, i64>) -> Result<(), OperatorError> {
+        self.ends.on_restore();
+        self.on_watermark(watermark_ms)
     }
 
     fn take_late_rows(&mut self) -> u64 {

@@ -300,6 +300,9 @@ impl Join {
 
     #[inline(always)]
     pub(super) fn keep(&mut self, probe: &mut ProbeBatch, row: usize, pairs: u32) {
+        if !self.is_needed(probe, row) {
+            return;
+        }
         let side = probe.side;
         let (time_ms, kept_ms) = (probe.times_ms[row], self.kept_ms(side));
         let (kept, mut log) = self.table.get_with_rows(probe.slots[row]);

@@ -151,7 +151,19 @@ pub(super) fn step_without_checkpoint(ctx: &Ctx<'_>, operation: &Operation) -> O
         return None;
     }
     if let Some(last) = final_checkpoint(job) {
-        return Some(OperationStep::Pin(last.id));
+        let may_lack_state = ctx
+            .shared
+            .plans
+            .shape()
+            .is_some_and(|shape| shape.may_omit_final_state);
+        return Some(match operation.request.kind {
+            OperationKind::Savepoint { .. } if may_lack_state => OperationStep::Fail(
+                "the job has read all its input, and its last checkpoint has no state; set 'table.exec.state.keep-after-end' \
+                 to keep that state"
+                    .to_owned(),
+            ),
+            _ => OperationStep::Pin(last.id),
+        });
     }
     let is_given_up = operation.is_stop() && ctx.shared.tracker.stop_so_far() == Some(StopProgress::GivenUp);
     if triggers.failures_of(operation) >= TRIES || is_given_up {

@@ -124,6 +124,7 @@ impl LeaderHarness {
             commits_output: true,
             needs_initial_checkpoint: false,
             needs_newest_positions: false,
+            may_omit_final_state: false,
             fingerprint: FINGERPRINT.to_owned(),
             max_parallelism: 128,
             vertices: (0..2)
