@@ -50,6 +50,9 @@ pub const ROW_LOG: u32 = 6;
 /// A job of this plan level omits the state that only rows after the end of an input could need.
 pub const ENDED_INPUTS: u32 = 6;
 
+/// From this level on the `DISTINCT` calls of a group share one stored set for each argument.
+pub const DISTINCT_SETS: u32 = 6;
+
 /// From this level on a heartbeat's reply has the age of the leader's quorum, and workers search for a successor sooner. Below
 /// it, election timeouts do not shrink, because a successor could replace an attempt whose write lease is still confirmed.
 pub const QUORUM_AGES: u32 = 6;

@@ -43,7 +43,7 @@ impl AggregateArgument {
     /// The length of its longest string or nested value.
     #[must_use]
     pub fn value_bytes_max(&self) -> usize {
-        match self.column.as_ref().map(|column| &column.lane) {
+        match self.values() {
             Some(PhysicalSlice::Bytes(offsets, _)) => offsets.lengths().max().unwrap_or(0),
             _ => 0,
         }
@@ -55,6 +55,38 @@ impl AggregateArgument {
             column: self.column.as_ref(),
             index,
         }
+    }
+
+    /// The values of all rows; `None` if the aggregate reads none.
+    pub(super) fn values(&self) -> Option<&PhysicalSlice> {
+        self.column.as_ref().map(|column| &column.lane)
+    }
+
+    /// The same values, of which the aggregate reads only the rows in `mask`.
+    pub(super) fn with_mask(&self, mask: BooleanBuffer) -> Self {
+        Self {
+            column: self.column.clone(),
+            mask: Some(mask),
+        }
+    }
+
+    /// For each row of a batch of `len`: 0 if the aggregate skips it, and else 1.
+    pub(super) fn selected(&self, len: usize) -> Vec<i8> {
+        const ONES: u64 = u64::MAX / 0xff;
+        let Some(mask) = &self.mask else {
+            return vec![1; len];
+        };
+        let mut flags = Vec::with_capacity(len + 64);
+        for word in mask.bit_chunks().iter_padded() {
+            for bits in word.to_le_bytes() {
+                // Each byte keeps one of the eight bits, which a carry moves to its top.
+                let spread = (u64::from(bits) * ONES) & 0x8040_2010_0804_0201;
+                let bytes = ((spread + 0x7f * ONES) >> 7) & ONES;
+                flags.extend_from_slice(&bytes.to_le_bytes().map(u8::cast_signed));
+            }
+        }
+        flags.truncate(len);
+        flags
     }
 
     /// The rows that the aggregate does not skip, of a batch of `len`.
@@ -131,11 +163,10 @@ impl AggregateCall {
         Self { is_signed, ..self }
     }
 
-    /// Whether the state of a group points to further memory, which is worth prefetching.
+    /// Whether its state over append-only rows keeps strings, nested values or all distinct values.
     #[must_use]
     pub fn has_indirect_state(&self) -> bool {
-        let has_exact_floats = self.is_exact && self.argument_type == Some(PhysicalType::F64);
-        self.distinct || has_exact_floats || self.argument_type == Some(PhysicalType::Bytes)
+        self.distinct || self.argument_type == Some(PhysicalType::Bytes)
     }
 
     pub(super) fn family(&self) -> &'static dyn AggregateFamily {

@@ -14,6 +14,8 @@ const WHOLE: u8 = 0;
 const SORTED: u8 = 1;
 const LIST: u8 = 2;
 pub(super) const DISTINCT: u8 = 3;
+/// Of a group's set, which is no aggregate.
+pub(super) const SET: u8 = 4;
 
 impl RetractableAccumulator {
     /// The tag and the state, if that keeps its values.

@@ -1,11 +1,12 @@
 //! COUNT.
 
+use super::cells::{CellColumn, CellKind, CellValue, FixedState};
 use super::family::{
     AggregateFamily, ArgumentRow, ColumnarState, Direction, KeyMapping, RetractableState, RowsByKey,
     capacity_bytes, map_keys,
 };
 use super::{Accumulator, AggregateCall, ResultBuilder, RetractableAccumulator};
-use crate::keys::column::PhysicalValues;
+use crate::keys::column::{PhysicalSlice, PhysicalValues};
 use crate::state::StateError;
 use crate::state::bytes::{StateReader, StateWriter};
 use arrow::array::ArrayRef;
@@ -89,6 +90,47 @@ impl ColumnarState for CountColumn {
 pub struct GroupCount(pub(super) i64);
 
 const TAG: u8 = 1;
+
+impl FixedState for GroupCount {
+    const KIND: CellKind = CellKind::Count;
+    const WORDS: usize = 1;
+
+    #[inline(always)]
+    fn to_cell(&self) -> CellValue {
+        [self.0, 0, 0].into()
+    }
+
+    #[inline(always)]
+    fn of_cell(cell: CellValue) -> Self {
+        Self(cell.words[0])
+    }
+
+    fn apply_column(
+        _call: &AggregateCall,
+        _values: Option<&PhysicalSlice>,
+        column: CellColumn<'_, '_>,
+    ) -> Result<bool, StateError> {
+        let steps = column.steps;
+        column.apply(steps, |count: &mut Self, _, step| count.0 += step)
+    }
+
+    #[inline(always)]
+    fn is_possible(&self, rows: i64) -> bool {
+        (0..=rows).contains(&self.0)
+    }
+
+    #[inline(always)]
+    fn push_all(
+        states: impl Iterator<Item = Self>,
+        results: &mut ResultBuilder<'_>,
+    ) -> Result<(), StateError> {
+        let Accumulator::Count(column) = &mut results.numbers else {
+            return Err(results.call.state_mismatch());
+        };
+        column.0.extend(states.map(|count| count.0));
+        Ok(())
+    }
+}
 
 impl RetractableState for GroupCount {
     #[inline(always)]

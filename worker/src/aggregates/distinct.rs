@@ -72,8 +72,8 @@ impl ColumnarState for DistinctColumn {
 #[derive(Debug, Clone)]
 #[repr(C)] // For `prefetch`.
 pub struct DistinctGroup {
-    inner: RetractableAccumulator,
-    seen: DistinctValues,
+    pub(super) inner: RetractableAccumulator,
+    pub(super) seen: DistinctValues,
 }
 
 const TAG: u8 = 10;
@@ -85,6 +85,21 @@ impl DistinctGroup {
             inner,
         }
     }
+}
+
+/// Reads an encoded [`DistinctGroup`] without building it, and calls `visit` with each value and its multiplicity.
+pub(super) fn for_each_stored_value(
+    from: &mut StateReader<'_>,
+    mut visit: impl FnMut(&[u8], i64) -> Result<(), StateError>,
+) -> Result<(), StateError> {
+    match from.u8()? {
+        TAG => {}
+        tag => return Err(unknown_tag(tag)),
+    }
+    for _ in 0..from.u32()? {
+        visit(from.bytes()?, from.i64()?)?;
+    }
+    RetractableAccumulator::decode(from).map(drop)
 }
 
 /// Not inlined, so that `COUNT(DISTINCT)` can be.

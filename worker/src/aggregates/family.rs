@@ -261,6 +261,18 @@ pub(super) fn map_keys<T>(keys: &[u32], mut f: impl FnMut(usize) -> T) -> Vec<T>
     keys.iter().map(|key| f(*key as usize)).collect()
 }
 
+/// Appends the halves of each pair to two columns, with one check of their capacity.
+#[inline(always)]
+pub(super) fn extend_both<A, B>(
+    first: &mut Vec<A>,
+    second: &mut Vec<B>,
+    pairs: impl Iterator<Item = (A, B)>,
+) {
+    let mut both = (std::mem::take(first), std::mem::take(second));
+    both.extend(pairs);
+    (*first, *second) = both;
+}
+
 /// The memory that a column has allocated.
 pub(super) fn capacity_bytes<T>(column: &Vec<T>) -> usize {
     column.capacity() * size_of::<T>()

@@ -3,6 +3,7 @@
 //! Append-only rows are accumulated in floating-point arithmetic, as in Flink. Where rows may be retracted, a group leaves that
 //! form before its first operation that would round, and is exact from then on.
 
+use super::cells::{CellColumn, CellKind, CellValue, FixedState};
 use super::exact_floats::ExactFloats;
 use super::family::{ArgumentRow, Direction, RetractableState, float_value};
 use super::non_finite::NonFiniteCounts;
@@ -23,7 +24,12 @@ pub(super) trait FloatState: Copy {
     const TAG: u8;
     /// Precedes the bytes of this aggregate's [`ExactFloats`].
     const EXACT_TAG: u8;
+    /// See [`FixedState`].
+    const CELL_KIND: CellKind;
+    const CELL_WORDS: usize;
 
+    fn to_words(&self) -> [i64; 3];
+    fn of_words(words: [i64; 3]) -> Self;
     fn apply(&mut self, value: f64, direction: Direction);
     /// Like `apply`, where a value may be retracted that was never accumulated.
     fn apply_signed(&mut self, value: f64, direction: Direction) {
@@ -125,16 +131,13 @@ fn apply_mixed<T: FloatState>(state: &mut GroupFloats<T>, value: f64, direction:
     *state = join(counts, finite);
 }
 
-/// Not inlined, so that the result of append-only rows can be.
+/// The state in floating-point arithmetic with the same result. Not inlined, so that the result of append-only rows can be.
 #[inline(never)]
-fn push_rounded<T: FloatState>(
-    state: &GroupFloats<T>,
-    results: &mut ResultBuilder<'_>,
-) -> Result<(), StateError> {
+fn rounded<T: FloatState>(state: &GroupFloats<T>) -> T {
     let (counts, finite) = split(state);
     match counts.total() {
-        0 => finite.push_result(results),
-        _ => T::of_non_finite(&counts).push_result(results),
+        0 => finite,
+        _ => T::of_non_finite(&counts),
     }
 }
 
@@ -144,6 +147,39 @@ fn value_counts<T: FloatState>(state: &GroupFloats<T>) -> (NonFiniteCounts, i64)
         GroupFloats::Plain(finite) => (NonFiniteCounts::default(), finite.count()),
         GroupFloats::Mixed(both) => (both.0, both.1.count()),
         GroupFloats::Exact(exact) => (exact.non_finite, exact.count),
+    }
+}
+
+/// Only append-only floats are cells.
+impl<T: FloatState> FixedState for GroupFloats<T> {
+    const KIND: CellKind = T::CELL_KIND;
+    const WORDS: usize = T::CELL_WORDS;
+
+    #[inline(always)]
+    fn to_cell(&self) -> CellValue {
+        match self {
+            Self::Plain(finite) => finite.to_words().into(),
+            _ => rounded(self).to_words().into(),
+        }
+    }
+
+    #[inline(always)]
+    fn of_cell(cell: CellValue) -> Self {
+        Self::Plain(T::of_words(cell.words))
+    }
+
+    fn apply_column(
+        call: &AggregateCall,
+        values: Option<&PhysicalSlice>,
+        column: CellColumn<'_, '_>,
+    ) -> Result<bool, StateError> {
+        let Some(PhysicalSlice::F64(values)) = values else {
+            return Err(call.state_mismatch());
+        };
+        column.apply(&values[..], |state: &mut Self, value: f64, step| match state {
+            Self::Plain(finite) if step > 0 => finite.apply(value, Direction::Accumulate),
+            _ => {}
+        })
     }
 }
 
@@ -206,7 +242,7 @@ impl<T: FloatState> RetractableState for GroupFloats<T> {
     fn push_result(&self, results: &mut ResultBuilder<'_>) -> Result<(), StateError> {
         match self {
             Self::Plain(finite) => finite.push_result(results),
-            _ => push_rounded(self, results),
+            _ => rounded(self).push_result(results),
         }
     }
 

@@ -113,19 +113,3 @@ pub fn merge_into_columns(
     }
     partials.iter().try_for_each(StateReader::finish)
 }
-
-/// Merges a partial aggregate, which has one [`PartialStates::PerGroup`] state for each call, into the states of a group.
-///
-/// # Errors
-/// As [`merge_into_columns`].
-pub fn merge_into_group(
-    calls: &[AggregateCall],
-    states: &mut [RetractableAccumulator],
-    partial: &[u8],
-) -> Result<(), StateError> {
-    let mut from = StateReader::new(partial);
-    for (call, state) in calls.iter().zip(states) {
-        state.merge(call, RetractableAccumulator::decode(&mut from)?)?;
-    }
-    from.finish()
-}

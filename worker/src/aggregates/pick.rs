@@ -3,9 +3,10 @@
 //!
 //! NaN is the MIN or MAX only if there is no other value, whatever the order of the rows. In Flink it is also if it comes first.
 
+use super::cells::{CellColumn, CellKind, CellValue, FixedState};
 use super::family::{
     AggregateFamily, ArgumentRow, ColumnarState, Direction, KeyMapping, RetractableState, RowsByKey,
-    capacity_bytes, float_value, map_keys,
+    capacity_bytes, extend_both, float_value, map_keys,
 };
 use super::list::ArrivalList;
 use super::multiset::Multiset;
@@ -340,13 +341,60 @@ pub struct PickedInteger(Option<i64>);
 
 impl PickedInteger {
     #[inline(always)]
-    fn offer(&mut self, call: &AggregateCall, value: i64) {
+    fn offer(&mut self, rule: PickRule, value: i64) {
         let kept = self.0.unwrap_or(value);
         self.0 = Some(std::hint::select_unpredictable(
-            PickRule::of(call).replaces(value < kept),
+            rule.replaces(value < kept),
             value,
             kept,
         ));
+    }
+}
+
+impl FixedState for PickedInteger {
+    const KIND: CellKind = CellKind::PickedInteger;
+    const WORDS: usize = 1;
+
+    #[inline(always)]
+    fn to_cell(&self) -> CellValue {
+        CellValue {
+            flag: self.0.is_some(),
+            words: [self.0.unwrap_or_default(), 0, 0],
+        }
+    }
+
+    #[inline(always)]
+    fn of_cell(cell: CellValue) -> Self {
+        Self(cell.flag.then_some(cell.words[0]))
+    }
+
+    fn apply_column(
+        call: &AggregateCall,
+        values: Option<&PhysicalSlice>,
+        column: CellColumn<'_, '_>,
+    ) -> Result<bool, StateError> {
+        let Some(PhysicalSlice::I64(values)) = values else {
+            return Err(call.state_mismatch());
+        };
+        let rule = PickRule::of(call);
+        column.apply(&values[..], move |picked: &mut Self, value: i64, step| {
+            if step != 0 {
+                picked.offer(rule, value);
+            }
+        })
+    }
+
+    #[inline(always)]
+    fn push_all(
+        states: impl Iterator<Item = Self>,
+        results: &mut ResultBuilder<'_>,
+    ) -> Result<(), StateError> {
+        let Accumulator::PickedI64(column) = &mut results.numbers else {
+            return Err(results.call.state_mismatch());
+        };
+        let pairs = states.map(|picked| (picked.0.unwrap_or_default(), picked.0.is_some()));
+        extend_both(&mut column.values, &mut column.has_value, pairs);
+        Ok(())
     }
 }
 
@@ -362,7 +410,7 @@ impl RetractableState for PickedInteger {
         let Some(PhysicalSlice::I64(values)) = row.values() else {
             return Err(call.state_mismatch());
         };
-        self.offer(call, values[row.index]);
+        self.offer(PickRule::of(call), values[row.index]);
         Ok(())
     }
 
@@ -372,7 +420,7 @@ impl RetractableState for PickedInteger {
 
     fn merge(&mut self, call: &AggregateCall, later: Self) -> Result<(), StateError> {
         if let Some(value) = later.0 {
-            self.offer(call, value);
+            self.offer(PickRule::of(call), value);
         }
         Ok(())
     }

@@ -20,7 +20,7 @@ const COUNTED_TOGETHER: usize = 32;
 /// Builds a column with one result for each call of [`Self::push`].
 pub struct ResultBuilder<'a> {
     pub(super) call: &'a AggregateCall,
-    len: u32,
+    pub(super) len: u32,
     /// Numeric states, as the keys of a columnar accumulator: their results are computed exactly as those of windows.
     pub(super) numbers: Accumulator,
     /// Other results as canonical values, one after the other.
@@ -157,6 +157,7 @@ impl<'a> ResultBuilder<'a> {
             (ty, _) if !self.ends.is_empty() => Ok(KeyDecoder::new([ty.clone()])?.decode(values)?.remove(0)),
             _ => match self.numbers {
                 Accumulator::Count(counts) => counts.into_results(self.call),
+                Accumulator::ExactSum(sums) => sums.into_results(self.call),
                 Accumulator::PickedI64(picked) if self.call.argument_type == Some(PhysicalType::I64) => {
                     picked.into_results(self.call)
                 }

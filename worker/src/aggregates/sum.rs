@@ -1,10 +1,11 @@
 //! SUM and AVG. Both keep a sum and a count. Integers and decimals are summed in 128 bits, so that the result does not depend
 //! on the order of the rows. Floats are summed exactly where rows may be retracted (`floats.rs`).
 
+use super::cells::{CellColumn, CellKind, CellValue, FixedState};
 use super::exact_floats::ExactFloats;
 use super::family::{
     AggregateFamily, ArgumentRow, ColumnarState, Direction, KeyMapping, RetractableState, RowsByKey,
-    capacity_bytes, float_value, map_keys,
+    capacity_bytes, extend_both, float_value, map_keys,
 };
 use super::floats::{FloatState, GroupFloats};
 use super::non_finite::NonFiniteCounts;
@@ -91,6 +92,47 @@ fn exact_value(call: &AggregateCall, value: &[u8]) -> Result<i128, StateError> {
     }
 }
 
+/// The results of some sums of integers or decimals, each with its count.
+fn exact_results(
+    call: &AggregateCall,
+    states: impl Iterator<Item = (i128, i64)> + Clone,
+) -> Result<ArrayRef, StateError> {
+    let result = &call.spec.result;
+    let is_sum = call.spec.function == AggregateFunction::Sum;
+    let has_values: Vec<bool> = states.clone().map(|(_, count)| has_sum(count)).collect();
+    if let DataType::Float32 | DataType::Float64 = result {
+        let unit = 10f64.powi(i32::from(call.scale));
+        let values = states.map(|(sum, count)| sum as f64 / unit / divisor(call, count) as f64);
+        return result_column(call, PhysicalValues::F64(values.collect()), has_values);
+    }
+    // The common case: there is nothing to divide, and the sum wraps around.
+    if is_sum && call.scale == 0 && result.is_signed_integer() {
+        let unused_bits = 64 - 8 * result.primitive_width().unwrap_or(8);
+        let values = states.map(|(sum, _)| ((sum as i64) << unused_bits) >> unused_bits);
+        return result_column(call, PhysicalValues::I64(values.collect()), has_values);
+    }
+    // An average, with the processor's division where the sums fit it.
+    let is_narrow = |(sum, count): (i128, i64)| i64::try_from(sum).is_ok() && count >= 0;
+    if call.scale == 0 && *result == DataType::Int64 && states.clone().all(is_narrow) {
+        let values = states.map(|(sum, count)| sum as i64 / count.max(1));
+        return result_column(call, PhysicalValues::I64(values.collect()), has_values);
+    }
+    let result_scale = match result {
+        DataType::Decimal128(_, s) | DataType::Decimal64(_, s) | DataType::Decimal32(_, s) => Some(*s),
+        _ => None,
+    };
+    let shift = i32::from(result_scale.unwrap_or(0)) - i32::from(call.scale);
+    let values = states.map(|(sum, count)| {
+        let value = divide(sum, shift, divisor(call, count), result_scale.is_some())?;
+        let value = if is_sum { wrap(value, result) } else { value };
+        (has_sum(count) && fits(value, result)).then_some(value)
+    });
+    let (values, valid) = values
+        .map(|value| (value.unwrap_or_default(), value.is_some()))
+        .unzip();
+    result_column(call, PhysicalValues::I128(values), valid)
+}
+
 /// The sum and the count of each key's integers or decimals.
 #[derive(Debug, Clone, Default)]
 pub struct ExactSumColumn {
@@ -99,6 +141,11 @@ pub struct ExactSumColumn {
 }
 
 impl ExactSumColumn {
+    /// The results of all keys.
+    pub(super) fn into_results(self, call: &AggregateCall) -> Result<ArrayRef, StateError> {
+        exact_results(call, self.sums.iter().copied().zip(self.counts.iter().copied()))
+    }
+
     #[inline]
     fn add(&mut self, key: usize, addend: i128, addend_count: i64) {
         add_exact(&mut self.sums[key], &mut self.counts[key], addend, addend_count);
@@ -143,51 +190,8 @@ impl ColumnarState for ExactSumColumn {
     }
 
     fn finish(&self, call: &AggregateCall, keys: &[u32]) -> Result<ArrayRef, StateError> {
-        let Self { sums, counts } = self;
-        let result = &call.spec.result;
-        let is_sum = call.spec.function == AggregateFunction::Sum;
-        let has_values = || map_keys(keys, |key| has_sum(counts[key]));
-        if let DataType::Float32 | DataType::Float64 = result {
-            let unit = 10f64.powi(i32::from(call.scale));
-            let values = map_keys(keys, |key| {
-                sums[key] as f64 / unit / divisor(call, counts[key]) as f64
-            });
-            return result_column(call, PhysicalValues::F64(values), has_values());
-        }
-        // The common case: there is nothing to divide, and the sum wraps around.
-        if is_sum && call.scale == 0 && *result == DataType::Int64 {
-            let values = map_keys(keys, |key| sums[key] as i64);
-            return result_column(call, PhysicalValues::I64(values), has_values());
-        }
-        if call.scale == 0 && *result == DataType::Int64 {
-            // An average, with the processor's division where the sums fit it.
-            let average = |key: &u32| {
-                let sum = i64::try_from(sums[*key as usize]).ok()?;
-                sum.checked_div(counts[*key as usize])
-                    .filter(|_| counts[*key as usize] > 0)
-            };
-            if let Some(values) = keys.iter().map(average).collect() {
-                return result_column(call, PhysicalValues::I64(values), has_values());
-            }
-        }
-        let result_scale = match result {
-            DataType::Decimal128(_, s) | DataType::Decimal64(_, s) | DataType::Decimal32(_, s) => Some(*s),
-            _ => None,
-        };
-        let shift = i32::from(result_scale.unwrap_or(0)) - i32::from(call.scale);
-        let values = map_keys(keys, |key| {
-            let value = divide(
-                sums[key],
-                shift,
-                divisor(call, counts[key]),
-                result_scale.is_some(),
-            )?;
-            let value = if is_sum { wrap(value, result) } else { value };
-            (has_sum(counts[key]) && fits(value, result)).then_some(value)
-        });
-        let valid = values.iter().map(Option::is_some).collect();
-        let values = values.into_iter().map(Option::unwrap_or_default).collect();
-        result_column(call, PhysicalValues::I128(values), valid)
+        let state = |key: &u32| (self.sums[*key as usize], self.counts[*key as usize]);
+        exact_results(call, keys.iter().map(state))
     }
 
     fn encode(&self, key: usize, out: &mut StateWriter) {
@@ -220,6 +224,70 @@ impl ExactSum {
         add_exact(&mut sum, &mut count, addend, addend_count);
         *self = Self { sum, count };
     }
+
+    /// Adds a value `step` times. 2^63 additions of 64-bit values fit 127 bits: no check is needed.
+    #[inline(always)]
+    fn add_integer(&mut self, value: i64, step: i64) {
+        self.sum += i128::from(value) * i128::from(step);
+        self.count += step;
+    }
+
+    /// Adds a value `step` times.
+    #[inline(always)]
+    fn add_decimal(&mut self, value: i128, step: i64) {
+        self.add(value.wrapping_mul(i128::from(step)), step);
+    }
+}
+
+impl FixedState for ExactSum {
+    const KIND: CellKind = CellKind::ExactSum;
+    const WORDS: usize = 3;
+
+    #[inline(always)]
+    fn to_cell(&self) -> CellValue {
+        let Self { sum, count } = *self;
+        [sum as i64, (sum >> 64) as i64, count].into()
+    }
+
+    #[inline(always)]
+    fn of_cell(cell: CellValue) -> Self {
+        let [low, high, count] = cell.words;
+        Self {
+            sum: (i128::from(high) << 64) | i128::from(low.cast_unsigned()),
+            count,
+        }
+    }
+
+    fn apply_column(
+        call: &AggregateCall,
+        values: Option<&PhysicalSlice>,
+        column: CellColumn<'_, '_>,
+    ) -> Result<bool, StateError> {
+        match values {
+            Some(PhysicalSlice::I64(values)) => column.apply(&values[..], Self::add_integer),
+            Some(PhysicalSlice::I128(values)) => column.apply(&values[..], Self::add_decimal),
+            _ => Err(call.state_mismatch()),
+        }
+    }
+
+    #[inline(always)]
+    fn is_possible(&self, rows: i64) -> bool {
+        let Self { sum, count } = *self;
+        (0..=rows).contains(&count) && (count > 0 || sum == 0)
+    }
+
+    #[inline(always)]
+    fn push_all(
+        states: impl Iterator<Item = Self>,
+        results: &mut ResultBuilder<'_>,
+    ) -> Result<(), StateError> {
+        let Accumulator::ExactSum(column) = &mut results.numbers else {
+            return Err(results.call.state_mismatch());
+        };
+        let pairs = states.map(|Self { sum, count }| (sum, count));
+        extend_both(&mut column.sums, &mut column.counts, pairs);
+        Ok(())
+    }
 }
 
 impl RetractableState for ExactSum {
@@ -233,13 +301,8 @@ impl RetractableState for ExactSum {
     ) -> Result<(), StateError> {
         let step = direction.step();
         match row.values() {
-            Some(PhysicalSlice::I64(values)) => {
-                self.sum += i128::from(values[row.index]) * i128::from(step);
-                self.count += step;
-            }
-            Some(PhysicalSlice::I128(values)) => {
-                self.add(values[row.index].wrapping_mul(i128::from(step)), step)
-            }
+            Some(PhysicalSlice::I64(values)) => self.add_integer(values[row.index], step),
+            Some(PhysicalSlice::I128(values)) => self.add_decimal(values[row.index], step),
             _ => return Err(call.state_mismatch()),
         }
         Ok(())
@@ -376,6 +439,21 @@ pub struct FloatSum {
 impl FloatState for FloatSum {
     const TAG: u8 = 3;
     const EXACT_TAG: u8 = 20;
+    const CELL_KIND: CellKind = CellKind::FloatSum;
+    const CELL_WORDS: usize = 2;
+
+    #[inline(always)]
+    fn to_words(&self) -> [i64; 3] {
+        [self.sum.to_bits().cast_signed(), self.count, 0]
+    }
+
+    #[inline(always)]
+    fn of_words([sum, count, _]: [i64; 3]) -> Self {
+        Self {
+            sum: f64::from_bits(sum.cast_unsigned()),
+            count,
+        }
+    }
 
     #[inline(always)]
     fn apply(&mut self, value: f64, direction: Direction) {

@@ -3,7 +3,7 @@
 
 use super::{
     AggregateCall, Direction, PartialStates, PartialSupport, ResultBuilder, RetractableAccumulator,
-    merge_into_columns, merge_into_group,
+    merge_into_columns,
 };
 use crate::state::bytes::{StateReader, StateWriter};
 use arrow::array::{ArrayRef, BooleanArray, Decimal128Array, Float64Array, Int64Array, StringArray};
@@ -178,7 +178,9 @@ fn partial_aggregates_leave_the_stored_bytes_of_their_rows() {
                 };
                 let columnar = partial(PartialStates::Columnar(call.accumulator()));
                 merge_into_columns(calls, &mut columns, &mut [StateReader::new(&columnar)], &[0]).unwrap();
-                merge_into_group(calls, &mut group, &partial(PartialStates::PerGroup(Vec::new()))).unwrap();
+                let per_group = partial(PartialStates::PerGroup(Vec::new()));
+                let later = RetractableAccumulator::decode(&mut StateReader::new(&per_group)).unwrap();
+                group[0].merge(&call, later).unwrap();
             }
             let mut stored = StateWriter::default();
             columns[0].encode(0, &mut stored);
@@ -217,7 +219,7 @@ fn the_stored_forms_are_the_released_ones() {
     }
 }
 
-/// Every group has one of these for each aggregate.
+/// A session or a partition has one of these for each aggregate.
 #[test]
 fn a_retractable_accumulator_takes_32_bytes() {
     assert_eq!(size_of::<RetractableAccumulator>(), 32);

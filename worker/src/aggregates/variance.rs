@@ -2,6 +2,7 @@
 //! as by Chan, Golub and LeVeque: a sum of squares would lose all digits of large numbers that are close together.
 //! Where rows may be retracted, it comes from exact sums instead (`floats.rs`).
 
+use super::cells::CellKind;
 use super::exact_floats::ExactFloats;
 use super::family::{
     AggregateFamily, ColumnarState, Direction, KeyMapping, RowsByKey, capacity_bytes, float_value, map_keys,
@@ -65,6 +66,23 @@ impl VarianceMoments {
 impl FloatState for VarianceMoments {
     const TAG: u8 = 4;
     const EXACT_TAG: u8 = 21;
+    const CELL_KIND: CellKind = CellKind::Variance;
+    const CELL_WORDS: usize = 3;
+
+    #[inline(always)]
+    fn to_words(&self) -> [i64; 3] {
+        let [mean, squares] = [self.mean, self.squares].map(|number| number.to_bits().cast_signed());
+        [self.count, mean, squares]
+    }
+
+    #[inline(always)]
+    fn of_words([count, mean, squares]: [i64; 3]) -> Self {
+        Self {
+            count,
+            mean: f64::from_bits(mean.cast_unsigned()),
+            squares: f64::from_bits(squares.cast_unsigned()),
+        }
+    }
 
     #[inline]
     fn apply(&mut self, value: f64, direction: Direction) {

@@ -128,12 +128,20 @@ impl AggregateConversions {
         })
     }
 
+    /// For each aggregate, its index in the layout of a version; `None` if it is new.
+    pub fn origins(&self, version: usize) -> Result<&[Option<usize>], StateError> {
+        self.layouts
+            .get(version)
+            .map(Vec::as_slice)
+            .ok_or_else(layout_mismatch)
+    }
+
     pub fn convert(
         &self,
         running: &mut Box<[RetractableAccumulator]>,
         version: usize,
     ) -> Result<(), StateError> {
-        let layout = self.layouts.get(version).ok_or_else(layout_mismatch)?;
+        let layout = self.origins(version)?;
         let take = |(index, (from, empty)): (usize, (&Option<usize>, &RetractableAccumulator))| {
             let Some(stored) = from else {
                 return Ok(empty.clone());
