@@ -38,6 +38,14 @@ pub fn put_i128(out: &mut Vec<u8>, value: i128) {
 
 /// Appends a float; -0.0 equals 0.0 and all NaNs are one value, greater than all others.
 pub fn put_f64(out: &mut Vec<u8>, value: f64) {
+    out.push(1);
+    out.extend_from_slice(&ordered_f64(value).to_be_bytes());
+}
+
+/// The number whose bytes [`put_f64`] appends.
+#[must_use]
+#[inline]
+pub fn ordered_f64(value: f64) -> u64 {
     let value = if value.is_nan() {
         f64::NAN
     } else if value == 0.0 {
@@ -46,9 +54,18 @@ pub fn put_f64(out: &mut Vec<u8>, value: f64) {
         value
     };
     let bits = value.to_bits();
-    let ordered = if bits >> 63 == 1 { !bits } else { bits ^ (1 << 63) };
-    out.push(1);
-    out.extend_from_slice(&ordered.to_be_bytes());
+    if bits >> 63 == 1 { !bits } else { bits ^ (1 << 63) }
+}
+
+/// The reverse of [`ordered_f64`].
+#[must_use]
+#[inline]
+pub fn f64_of_ordered(ordered: u64) -> f64 {
+    f64::from_bits(if ordered >> 63 == 1 {
+        ordered ^ (1 << 63)
+    } else {
+        !ordered
+    })
 }
 
 /// Appends a string or byte string.

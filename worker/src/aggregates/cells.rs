@@ -7,10 +7,11 @@ use super::count::GroupCount;
 use super::family::{ArgumentRow, Direction, RetractableState};
 use super::floats::GroupFloats;
 use super::pick::PickedInteger;
+use super::picked_number::PickedNumber;
 use super::sum::{ExactSum, FloatSum};
 use super::variance::VarianceMoments;
 use super::{AggregateCall, ResultBuilder, RetractableAccumulator};
-use crate::keys::column::PhysicalSlice;
+use crate::keys::column::{PhysicalSlice, PhysicalType};
 use crate::state::StateError;
 use crate::state::bytes::{StateReader, StateWriter};
 
@@ -159,16 +160,18 @@ fn push_states<S: FixedState>(
     S::push_all(states, results)
 }
 
-/// Defines [`CellKind`], which forwards to the [`FixedState`] in each of these variants of [`RetractableAccumulator`]. The
-/// functions that take `cell` use the cell with which these bytes begin.
+/// Defines [`CellKind`], which forwards to each kind's [`FixedState`]. That converts to and from the state in a variant of
+/// [`RetractableAccumulator`]. The functions that take `cell` use the cell with which these bytes begin.
 macro_rules! fixed_states {
-    ($($number:literal => $variant:ident($state:ty),)*) => {
+    ($($number:literal => $variant:ident($state:ty) in $stored:ident,)*) => {
         /// The type of a cell's state.
         #[derive(Debug, Clone, Copy, PartialEq, Eq)]
         pub(super) enum CellKind {
             $($variant = $number,)*
         }
 
+        // Most states are their variant's own.
+        #[allow(clippy::clone_on_copy, clippy::unnecessary_fallible_conversions, clippy::useless_conversion)]
         impl CellKind {
             /// The kind of the cell that begins with this byte.
             #[inline(always)]
@@ -179,11 +182,12 @@ macro_rules! fixed_states {
                 }
             }
 
-            /// The kind of cell that holds all of a state.
+            /// A kind of cell that holds all of a state.
             #[inline]
             pub(super) fn of(state: &RetractableAccumulator) -> Option<Self> {
                 match state {
-                    $(RetractableAccumulator::$variant(state) if state.heap_bytes() == 0 => Some(Self::$variant),)*
+                    $(RetractableAccumulator::$stored(state)
+                        if state.heap_bytes() == 0 && <$state>::try_from(state.clone()).is_ok() => Some(Self::$variant),)*
                     _ => None,
                 }
             }
@@ -194,17 +198,18 @@ macro_rules! fixed_states {
             }
 
             pub(super) fn load(self, cell: &[u8]) -> RetractableAccumulator {
-                match self { $(Self::$variant => RetractableAccumulator::$variant(<$state>::load(cell)),)* }
+                match self { $(Self::$variant => RetractableAccumulator::$stored(<$state>::load(cell).into()),)* }
             }
 
             /// False if the state is of another kind.
             #[inline]
             pub(super) fn store(self, state: &RetractableAccumulator, cell: &mut [u8]) -> bool {
                 match (self, state) {
-                    $((Self::$variant, RetractableAccumulator::$variant(state)) => state.store(cell),)*
-                    _ => return false,
+                    $((Self::$variant, RetractableAccumulator::$stored(state)) => {
+                        <$state>::try_from(state.clone()).map(|state| state.store(cell)).is_ok()
+                    })*
+                    _ => false,
                 }
-                true
             }
 
             #[inline]
@@ -293,9 +298,27 @@ macro_rules! fixed_states {
 
 // No kind has the number 0, with which a group marks an aggregate that has no cell.
 fixed_states! {
-    1 => Count(GroupCount),
-    2 => ExactSum(ExactSum),
-    3 => FloatSum(GroupFloats<FloatSum>),
-    4 => Variance(GroupFloats<VarianceMoments>),
-    5 => PickedInteger(PickedInteger),
+    1 => Count(GroupCount) in Count,
+    2 => ExactSum(ExactSum) in ExactSum,
+    3 => FloatSum(GroupFloats<FloatSum>) in FloatSum,
+    4 => Variance(GroupFloats<VarianceMoments>) in Variance,
+    5 => PickedInteger(PickedInteger) in PickedInteger,
+    6 => PickedFloat(PickedNumber<1>) in PickedBytes,
+    7 => PickedDecimal(PickedNumber<2>) in PickedBytes,
+}
+
+impl CellKind {
+    /// The kind of cell that holds every state of a call, apart from the values of `DISTINCT`.
+    pub(super) fn of_call(call: &AggregateCall, retracts: bool) -> Option<Self> {
+        match (call.family().per_group(call, retracts), call.argument_type) {
+            (RetractableAccumulator::PickedBytes(_), Some(PhysicalType::F64)) => Some(Self::PickedFloat),
+            (RetractableAccumulator::PickedBytes(_), Some(PhysicalType::I128)) => Some(Self::PickedDecimal),
+            (RetractableAccumulator::PickedBytes(_), _) => None,
+            // Floats that may be retracted become exact, and then have no fixed width.
+            (RetractableAccumulator::FloatSum(_) | RetractableAccumulator::Variance(_), _) if retracts => {
+                None
+            }
+            (state, _) => Self::of(&state),
+        }
+    }
 }

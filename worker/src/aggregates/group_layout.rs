@@ -109,12 +109,7 @@ impl GroupLayout {
                 DistinctStorage::PerArgument if call.distinct => add_lane(&mut sets, index, call, retracts),
                 _ => None,
             };
-            // Floats that may be retracted become exact, and then have no fixed width.
-            let may_grow = (call.distinct && lane.is_none())
-                || (retracts
-                    && call.argument_type == Some(PhysicalType::F64)
-                    && call.family().reads_values());
-            let cell = CellKind::of(&call.family().per_group(call, retracts)).filter(|_| !may_grow);
+            let cell = CellKind::of_call(call, retracts).filter(|_| !call.distinct || lane.is_some());
             let at = if cell.is_some() { cell_bytes } else { parts };
             places.push(CallPlace { cell, at, lane });
             cell_bytes += cell.map_or(1, CellKind::bytes);

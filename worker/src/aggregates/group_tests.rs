@@ -40,10 +40,18 @@ struct GroupedRow {
     filters: u8,
 }
 
+fn float_of(value: i64) -> f64 {
+    match value {
+        -3 => f64::NAN,
+        -2 => -0.0,
+        _ => value as f64 / 10.0,
+    }
+}
+
 fn batch_of_rows(rows: &[GroupedRow]) -> RecordBatch {
     let values = || rows.iter().map(|row| row.value);
     let filter = |bit: u8| BooleanArray::from_iter(rows.iter().map(|row| Some(row.filters & bit != 0)));
-    let floats = values().map(|value| value.map(|value| value as f64 / 10.0));
+    let floats = values().map(|value| value.map(float_of));
     let decimals = Decimal128Array::from_iter(values().map(|value| value.map(i128::from)));
     let strings =
         values().map(|value| value.map(|value| value.to_string().repeat(value.unsigned_abs() as usize)));

@@ -26,6 +26,7 @@ mod multiset;
 mod non_finite;
 mod partial;
 mod pick;
+mod picked_number;
 mod registry;
 mod results;
 mod sum;

@@ -57,14 +57,14 @@ impl AggregateFamily for PickFamily {
 
 /// When a later value replaces the one that is kept.
 #[derive(Clone, Copy)]
-struct PickRule {
+pub(super) struct PickRule {
     if_less: bool,
     otherwise: bool,
 }
 
 impl PickRule {
     #[inline]
-    fn of(call: &AggregateCall) -> Self {
+    pub(super) fn of(call: &AggregateCall) -> Self {
         Self {
             if_less: matches!(
                 call.spec.function,
@@ -78,7 +78,7 @@ impl PickRule {
     }
 
     #[inline]
-    fn replaces(self, is_less: bool) -> bool {
+    pub(super) fn replaces(self, is_less: bool) -> bool {
         if is_less { self.if_less } else { self.otherwise }
     }
 
@@ -182,6 +182,15 @@ impl PickedValue for i128 {
 pub struct PickedColumn<T> {
     values: Vec<T>,
     has_value: Vec<bool>,
+}
+
+impl<T: Default> PickedColumn<T> {
+    /// Appends a key with this value.
+    #[inline(always)]
+    pub(super) fn push(&mut self, value: Option<T>) {
+        self.has_value.push(value.is_some());
+        self.values.push(value.unwrap_or_default());
+    }
 }
 
 impl PickedColumn<i64> {
@@ -430,8 +439,7 @@ impl RetractableState for PickedInteger {
         let Accumulator::PickedI64(column) = &mut results.numbers else {
             return Err(results.call.state_mismatch());
         };
-        column.values.push(self.0.unwrap_or_default());
-        column.has_value.push(self.0.is_some());
+        column.push(self.0);
         Ok(())
     }
 
@@ -456,7 +464,7 @@ impl RetractableState for PickedInteger {
 
 /// The canonical value of one append-only group; empty if it has none.
 #[derive(Debug, Clone, Default)]
-pub struct PickedBytes(InlineBytes<22>);
+pub struct PickedBytes(pub(super) InlineBytes<22>);
 
 impl PickedBytes {
     fn is_replaced_by(&self, call: &AggregateCall, value: &[u8]) -> bool {

@@ -8,7 +8,9 @@ use arrow::array::ArrayRef;
 use arrow::datatypes::DataType;
 use arrow::record_batch::RecordBatch;
 use holdfast_common::keygroup::key_hash;
-use holdfast_common::keys::{i64_field, put_bool, put_bytes, put_f64, put_i64, put_i128, put_null};
+use holdfast_common::keys::{
+    f64_of_ordered, i64_field, put_bool, put_bytes, put_f64, put_i64, put_i128, put_null,
+};
 use holdfast_common::short_copy::append;
 
 /// The keys of a batch's rows. Reused from batch to batch.
@@ -174,15 +176,7 @@ pub fn take_value(rest: &mut &[u8], kind: PhysicalType) -> Result<Option<KeyFiel
     }
     Ok(Some(match kind {
         PhysicalType::I64 => KeyField::I64((u64::from_be_bytes(head(rest)?) ^ (1 << 63)) as i64),
-        PhysicalType::F64 => {
-            let ordered = u64::from_be_bytes(head(rest)?);
-            let bits = if ordered >> 63 == 1 {
-                ordered ^ (1 << 63)
-            } else {
-                !ordered
-            };
-            KeyField::F64(f64::from_bits(bits))
-        }
+        PhysicalType::F64 => KeyField::F64(f64_of_ordered(u64::from_be_bytes(head(rest)?))),
         PhysicalType::I128 => KeyField::I128((u128::from_be_bytes(head(rest)?) ^ (1 << 127)) as i128),
         PhysicalType::Bool => KeyField::Bool(head::<1>(rest)?[0] != 0),
         PhysicalType::Bytes => {
