@@ -407,6 +407,12 @@ fn a_large_key_of_a_top_n_costs_what_has_changed() {
 }
 
 #[test]
+fn a_group_with_distinct_calls_costs_its_new_values() {
+    let sql = "SELECT k, COUNT(DISTINCT v), COUNT(DISTINCT v) FILTER (WHERE v > 9), COUNT(DISTINCT s) FROM events GROUP BY k";
+    check_large_key(sql, "events", 0);
+}
+
+#[test]
 fn a_large_group_costs_what_has_changed() {
     let sql = "SELECT k, COUNT(DISTINCT v), COUNT(DISTINCT s), MIN(v), MAX(s), LAST_VALUE(s) FROM changes GROUP BY k";
     check_large_key(sql, "changes", 0);

@@ -47,6 +47,16 @@ fn group_aggregate() {
 }
 
 #[test]
+fn group_aggregate_with_shared_sets() {
+    let calls = "COUNT(DISTINCT v), SUM(DISTINCT v) FILTER (WHERE k > 20), COUNT(DISTINCT s) FILTER (WHERE v < 3),
+                 CARDINALITY(ARRAY_AGG(DISTINCT s)), MAX(v * 1.5), MIN(v * 1e0)";
+    for table in ["events", "changes"] {
+        let sql = format!("SELECT MOD(k, 7), {calls} FROM {table} GROUP BY MOD(k, 7)");
+        check_with_ttl(RecoveryQuery::of(&sql, &[table]));
+    }
+}
+
+#[test]
 fn user_aggregates() {
     let select = "CREATE FUNCTION total AS 'test.Sum'; SELECT k,";
     for table in ["events", "changes"] {
