@@ -133,6 +133,9 @@ plan_rules! {
         "queries that read different columns or rows of one view share its operators";
     SharedArguments, shared_arguments, "shared-arguments", since 6:
         "a large argument of a function, or a large column of a view, is planned once however often it is read";
+    BatchPlans, batch_plans, "batch-plans", since 6:
+        "a batch job emits each group once, filters rows before its joins, and reads a Parquet table again for a join with \
+        itself";
 }
 
 impl PlanRule {

@@ -411,6 +411,10 @@ impl Source for Deferred<Arc<dyn Source>> {
         self.planned.can_filter(condition)
     }
 
+    fn can_read_twice(&self) -> bool {
+        self.planned.can_read_twice()
+    }
+
     fn size_bytes(&self) -> Option<u64> {
         let size = self.run(|table| Ok(self.connectors.source(table)?.size_bytes()));
         size.ok()?.inner

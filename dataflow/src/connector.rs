@@ -139,6 +139,11 @@ pub trait Source: Send + Sync {
         None
     }
 
+    /// Whether two readers get the same inserts, at less cost than storing them in a join. It does no IO.
+    fn can_read_twice(&self) -> bool {
+        false
+    }
+
     /// A reader for one subtask. `restored` holds the state of every split of every former subtask (empty on a fresh
     /// start); the reader takes those that are its own: assignment is a pure function of (split id, parallelism).
     ///

@@ -61,6 +61,10 @@ impl Source for TruncatingSource {
         self.inner.can_filter(condition)
     }
 
+    fn can_read_twice(&self) -> bool {
+        self.inner.can_read_twice()
+    }
+
     fn size_bytes(&self) -> Option<u64> {
         self.inner.size_bytes()
     }

@@ -242,7 +242,7 @@ impl Matcher<'_> {
             note: note.or(fit.former_ranks.map(|_| OTHER_RANKS)).map(str::to_owned),
             ..OperatorDecision::empty(traced)
         };
-        let has_wider_sum = matches!(node.operator.spec, OperatorSpec::GroupAggregate(_))
+        let has_wider_sum = matches!(&node.operator.spec, OperatorSpec::GroupAggregate(groups) if !groups.is_final)
             && decision
                 .parts(0)
                 .any(|(own, stored)| stored.is_some_and(|stored| stored.wraps_before(&own.ty)));

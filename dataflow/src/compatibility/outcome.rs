@@ -232,6 +232,7 @@ fn takes_backfill(operator: &OperatorDescription) -> bool {
         None => matches!(
             operator.kind(),
             "group-aggregate"
+                | "final-aggregate"
                 | "user-group-aggregate"
                 | "join"
                 | "normalize"

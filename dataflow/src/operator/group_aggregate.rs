@@ -1,5 +1,5 @@
 //! `GROUP BY` without a window, and `DISTINCT`. A group is emitted with its first row, updated whenever a result changes, and
-//! deleted with its last row.
+//! deleted with its last row. In a batch job it may instead be emitted once, at the end of the input.
 
 use super::semantics::{ChangelogRole, DependsOn, EventTimeRole, ResultKey, Semantics, StateReuse};
 use super::{
@@ -23,6 +23,8 @@ pub struct GroupAggregateSpec {
     pub mini_batch: Option<MiniBatch>,
     /// `table.exec.state.ttl`: a group is forgotten this long after its last row.
     pub ttl_ms: Option<i64>,
+    /// It emits only the final result of each group, and then forgets the group. It has keys, and its input only inserts.
+    pub is_final: bool,
 }
 
 /// `table.exec.mini-batch.*`: rows are collected, and make one change for each of their groups.
@@ -36,7 +38,11 @@ pub struct MiniBatch {
 
 impl OperatorProperties for GroupAggregateSpec {
     fn kind(&self) -> &'static str {
-        "group-aggregate"
+        if self.is_final {
+            "final-aggregate"
+        } else {
+            "group-aggregate"
+        }
     }
 
     fn name(&self) -> String {
@@ -45,11 +51,12 @@ impl OperatorProperties for GroupAggregateSpec {
 
     fn text(&self) -> String {
         format!(
-            "GroupAggregate keys [{}] [{}]{}{}",
+            "GroupAggregate keys [{}] [{}]{}{}{}",
             numbers(&self.keys),
             list(&self.aggregates, AggregateSpec::text),
             when(self.retracts, " retracts"),
-            ttl(self.ttl_ms)
+            ttl(self.ttl_ms),
+            when(self.is_final, " final")
         )
     }
 
@@ -69,21 +76,26 @@ impl OperatorProperties for GroupAggregateSpec {
             )
         });
         format!(
-            "GroupAggregate by({}) select({}){mini_batch}{}",
+            "GroupAggregate by({}) select({}){mini_batch}{}{}",
             names(context.inputs, &self.keys),
             outputs.join(", "),
-            ttl(self.ttl_ms)
+            ttl(self.ttl_ms),
+            when(self.is_final, " final")
         )
     }
 
     fn state_signature(&self, inputs: &[SchemaRef]) -> Option<StateSignature> {
         let (state, about) = aggregate::state_signature(inputs, &self.keys, &self.aggregates);
-        let state = format!("groups {state}{}", when(self.retracts, " retracts"));
+        let state = format!(
+            "groups {state}{}{}",
+            when(self.retracts, " retracts"),
+            when(self.is_final, " final")
+        );
         Some(StateSignature { state, about })
     }
 
     fn changes(&self, input_changes: bool) -> bool {
-        input_changes || !self.aggregates.is_empty()
+        !self.is_final && (input_changes || !self.aggregates.is_empty())
     }
 
     fn state_shape(&self) -> Option<StateShape<'_>> {
@@ -100,6 +112,15 @@ impl OperatorProperties for GroupAggregateSpec {
     }
 
     fn semantics(&self) -> Semantics<'_> {
+        if self.is_final {
+            return Semantics {
+                event_time: EventTimeRole::Ignores,
+                changelog: ChangelogRole::ByValue,
+                depends_on: DependsOn::Rows,
+                reuse: StateReuse::TakesBackfill,
+                expressions: Vec::new(),
+            };
+        }
         Semantics {
             event_time: EventTimeRole::Ignores,
             changelog: ChangelogRole::Updates {

@@ -18,6 +18,7 @@ use holdfast_dataflow::connector::{Changelog, ConnectorRegistry, Source};
 use holdfast_dataflow::operator::{
     AggregateFunction, BatchSortSpec, ChangelogRole, MiniBatch, OperatorSpec, SortOutput,
 };
+use std::collections::BTreeSet;
 use std::sync::Arc;
 
 /// Only a group's last result counts, so its rows are collected.
@@ -56,6 +57,15 @@ pub(super) fn reads(
     inputs.any(|(index, input)| is_streamed(index) && reads(input, registry, is_wanted))
 }
 
+fn is_plain_table(plan: &LogicalPlan) -> bool {
+    match plan {
+        LogicalPlan::Filter(filter) => is_plain_table(&filter.input),
+        LogicalPlan::Projection(projection) => is_plain_table(&projection.input),
+        LogicalPlan::SubqueryAlias(alias) => is_plain_table(&alias.input),
+        other => matches!(other, LogicalPlan::TableScan(_)),
+    }
+}
+
 /// Rejects the windows that only a batch job can have.
 pub(super) fn check_streaming(insert: &BoundInsert) -> Result<()> {
     let mut checked = Ok(());
@@ -87,6 +97,15 @@ impl Lowering<'_> {
     /// The mini-batches of a GROUP BY for which the job sets none.
     pub(super) fn batch_mini_batch(&self) -> Option<MiniBatch> {
         self.emits_final_rows.then_some(MINI_BATCH)
+    }
+
+    /// The sources that the right input of a join should not share with the `left` one. If it is a plain table, a source of its
+    /// own can wait until the join has all left rows, which spares storing its rows.
+    pub(super) fn sources_to_avoid(&self, left: &[usize], right: &LogicalPlan) -> BTreeSet<usize> {
+        match self.is_batch && self.rules.batch_plans && is_plain_table(right) {
+            true => self.dag.sources_of(left),
+            false => BTreeSet::new(),
+        }
     }
 
     /// The branches of a node, with their final rows instead of their changes if the job emits only those.

@@ -138,15 +138,40 @@ impl Dag {
     }
 
     /// Adds an operator, or finds the equal one. Sinks are never shared: two equal INSERTs write twice.
-    pub(super) fn add_from(&mut self, node: DagNode, mut lines: BTreeSet<u32>) -> usize {
+    pub(super) fn add_from(&mut self, node: DagNode, lines: BTreeSet<u32>) -> usize {
+        self.add_beside(node, lines, &BTreeSet::new())
+    }
+
+    /// The sources whose rows reach these operators.
+    pub(super) fn sources_of(&self, ids: &[usize]) -> BTreeSet<usize> {
+        let (mut open, mut upstream) = (ids.to_vec(), BTreeSet::new());
+        while let Some(id) = open.pop() {
+            if upstream.insert(id) {
+                open.extend(&self.nodes[id].inputs);
+            }
+        }
+        upstream.retain(|id| self.nodes[*id].inputs.is_empty());
+        upstream
+    }
+
+    /// As [`Self::add_from`], but the result is none of `others`.
+    pub(super) fn add_beside(
+        &mut self,
+        node: DagNode,
+        mut lines: BTreeSet<u32>,
+        others: &BTreeSet<usize>,
+    ) -> usize {
         lines.retain(|line| *line < FIRST_STORED_LINE);
-        let key = format!(
+        let mut key = format!(
             "{}|{}|{:?}|{:?}",
             node.spec.properties().text(),
             schema_text(&node.schema),
             node.inputs,
             node.exchange
         );
+        while self.known.get(&key).is_some_and(|known| others.contains(known)) {
+            key.push_str("|again");
+        }
         let is_sink = matches!(node.spec, OperatorSpec::Sink(_));
         if !is_sink && let Some(known) = self.known.get(&key) {
             self.infos[*known].lines.extend(lines);

@@ -32,7 +32,7 @@ pub(crate) use rewrite::split_calls;
 use crate::bind::insert::BoundInsert;
 use crate::error::{self, PlanError, PlanErrorKind, Pos, Result};
 use crate::parse::statement::OnConflict;
-use crate::plan::nodes::join::{LogicalJoin, has_rewritten_join};
+use crate::plan::nodes::join::{LogicalJoin, has_rewritten_join, with_early_filters};
 use crate::settings;
 use crate::warning::PlanWarning;
 use dag::Dag;
@@ -51,7 +51,7 @@ use holdfast_dataflow::zone::Zone;
 use reads::ReadColumns;
 use rewrite::sharing::{self, OptimizedPlan, SharingOptions};
 use sink::SinkPath;
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 /// Builds the operators of a job.
 struct Lowering<'a> {
@@ -77,6 +77,8 @@ struct Lowering<'a> {
     is_batch: bool,
     /// Whether only the final rows of each updating operator go on.
     emits_final_rows: bool,
+    /// The sources that the table which is being lowered does not share, if it can be read again.
+    unshared_sources: BTreeSet<usize>,
 }
 
 /// The job of a script's INSERTs. `warnings` gets the settings that have no effect on it, its joins without a key, and the
@@ -157,6 +159,10 @@ pub(crate) fn lower(
     let mut plans = Vec::new();
     let mut read = ReadColumns::new();
     for (insert, OptimizedPlan { plan, held_filters }) in inserts.into_iter().zip(optimized) {
+        let plan = match is_batch && rules.batch_plans {
+            true => with_early_filters(plan).map_err(error::at(insert.pos))?,
+            false => plan,
+        };
         let written =
             late_filters::of(&insert.plan, has_rewritten_join(&plan)).map_err(error::at(insert.pos))?;
         let late_filters = with_held_filters(written, &held_filters);
@@ -198,6 +204,7 @@ pub(crate) fn lower(
         ignores_conflicts,
         is_batch,
         emits_final_rows: false,
+        unshared_sources: BTreeSet::new(),
     };
     for (insert, late_filters) in &plans {
         lowering.late_filters.clone_from(late_filters);

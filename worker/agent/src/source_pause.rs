@@ -118,6 +118,10 @@ impl Source for PausableSource {
         self.source.can_filter(condition)
     }
 
+    fn can_read_twice(&self) -> bool {
+        self.source.can_read_twice()
+    }
+
     fn size_bytes(&self) -> Option<u64> {
         self.source.size_bytes()
     }

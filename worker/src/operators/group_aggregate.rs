@@ -12,6 +12,7 @@ mod by_column;
 mod by_row;
 mod changelog;
 mod factory;
+mod final_groups;
 mod step;
 mod stored;
 

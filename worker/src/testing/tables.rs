@@ -394,6 +394,10 @@ impl Source for TextTable {
         }
     }
 
+    fn can_read_twice(&self) -> bool {
+        Source::properties(self).changelog == Changelog::Append
+    }
+
     fn size_bytes(&self) -> Option<u64> {
         Some(self.rows.iter().map(|row| row.len() as u64).sum())
     }

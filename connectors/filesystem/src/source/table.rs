@@ -225,6 +225,12 @@ impl Source for FileSource {
             && !condition.field.data_type().is_nested()
     }
 
+    fn can_read_twice(&self) -> bool {
+        // Only a format that is stored by column has statistics.
+        self.table.monitor.is_none()
+            && matches!(&self.format, FileCodec::Binary(format) if format.has_statistics())
+    }
+
     fn size_bytes(&self) -> Option<u64> {
         let files = self.table_for_reader().ok()?.files().ok()?;
         Some(files.values().map(|file| file.stat.size).sum())

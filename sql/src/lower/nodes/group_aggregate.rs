@@ -70,7 +70,10 @@ impl Lowering<'_> {
         };
         let exchange = Exchange::by(&keys);
         let cause = self.dag.update_cause(&input.upstream.inputs);
+        // DISTINCT never updates a row, and an aggregate without keys has a row also for an empty input.
+        let updates_groups = !keys.is_empty() && !aggregates.is_empty() && user_calls.is_empty();
         let spec = GroupAggregateSpec {
+            is_final: self.emits_final_rows && self.rules.batch_plans && updates_groups && cause.is_none(),
             keys,
             aggregates,
             retracts: cause.is_some(),

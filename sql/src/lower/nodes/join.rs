@@ -31,7 +31,7 @@ impl Lowering<'_> {
         let pos = join.pos;
         let attributes: Vec<_> = join.inputs.iter().map(plan::time_attributes).collect();
         let JoinInfo { keys, bound, rest } = JoinInfo::of(join, &attributes);
-        let mut side = |side: usize| {
+        let side = |lowering: &mut Self, side: usize| {
             let values: Vec<Expr> = keys
                 .iter()
                 .map(|of_pair| {
@@ -39,19 +39,21 @@ impl Lowering<'_> {
                         &of_pair.values[side],
                         &join.inputs[side],
                         floats::as_nested_key,
-                        self.rules,
+                        lowering.rules,
                     )
                 })
                 .collect();
-            self.input(
+            lowering.input(
                 &join.inputs[side],
                 plan::columns(&join.inputs[side]),
                 &values,
                 pos,
             )
         };
-        let left = side(0)?;
-        let right = side(1)?;
+        let left = side(self, 0)?;
+        self.unshared_sources = self.sources_to_avoid(&left.upstream.inputs, &join.inputs[1]);
+        let right = side(self, 1)?;
+        self.unshared_sources.clear();
         let inputs = [&left.upstream.inputs[..], &right.upstream.inputs[..]].concat();
         if let (Some(bound), Some(cause)) = (bound, self.dag.update_cause(&inputs)) {
             return Err(rejection(bound, cause, pos));

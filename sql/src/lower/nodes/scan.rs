@@ -192,7 +192,14 @@ impl Lowering<'_> {
             inputs: Vec::new(),
             exchange: Exchange::Forward,
         };
-        let id = self.dag.add_from(node, [table.declared.line].into());
+        // Computed columns may be random, and a rejected record would be written twice.
+        let is_repeatable =
+            source.can_read_twice() && table.computed.is_none() && table.spec.dead_letter.is_none();
+        let lines = [table.declared.line].into();
+        let id = match is_repeatable {
+            true => self.dag.add_beside(node, lines, &self.unshared_sources),
+            false => self.dag.add_from(node, lines),
+        };
         let physical = (0..table.physical.fields().len()).map(|index| column(&table.physical, index));
         let scanned = ScannedSource {
             columns: match &columns {

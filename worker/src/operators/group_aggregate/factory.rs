@@ -2,6 +2,7 @@
 
 use super::GroupAggregate;
 use super::changelog::GroupOutput;
+use super::final_groups::FinalGroups;
 use super::stored::conversion;
 use crate::aggregates::{AggregateCall, DistinctStorage, GroupLayout, GroupState};
 use crate::operators::inspector::{
@@ -25,7 +26,7 @@ const WIDE: usize = 126;
 
 impl OperatorFactory for GroupAggregateSpec {
     const STATE_INSPECTOR: Option<StateInspector> = Some(StateInspector {
-        kinds: &["group-aggregate"],
+        kinds: &["group-aggregate", "final-aggregate"],
         input_count: 1,
         fields: group_fields,
         rows: group_rows,
@@ -63,7 +64,10 @@ fn operator<const INLINE: usize>(
     };
     let unknown = context.unknown_retractions(spec.ttl_ms.is_some());
     let operator = GroupAggregate::<INLINE>::new(spec, layout, output, context.backend, unknown)?;
-    Ok(Box::new(operator.rewinding(context.later)?))
+    Ok(match spec.is_final {
+        true => Box::new(FinalGroups::new(operator)),
+        false => Box::new(operator.rewinding(context.later)?),
+    })
 }
 
 fn group_fields(state: &StateDescription) -> Result<Vec<FieldRef>, StateError> {

@@ -1,11 +1,13 @@
 //! Joins of two streams: regular, interval and window joins. The output is the columns of both inputs, or those of the left one
 //! for a semi or anti join. `info` analyses the conditions, and `rewrite` gives a join its keys and filters.
 
+mod early_filters;
 mod implied;
 mod info;
 mod order;
 mod rewrite;
 
+pub(crate) use early_filters::with_early_filters;
 pub(crate) use info::{EquiJoinKey, JoinInfo, JoinTimeBound};
 pub(crate) use rewrite::{has_rewritten_join, rewrite};
 
