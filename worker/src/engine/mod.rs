@@ -27,6 +27,8 @@
 //!   An ended input counts as aligned; a task whose inputs have all ended captures when the leader asks. A barrier carries
 //!   the newest checkpoint known to be complete, so that a sink whose worker is notified later does not carry committables
 //!   twice.
+//! - **Ends.** A task whose sources have all reached their own ends announces that, so that joins and the final checkpoint store
+//!   less (`ended_inputs.rs`). The sources of a batch job wait for the ends of smaller ones (`read_order.rs`).
 //! - **Failure.** An error or panic in a task, or the loss of a link that it needs, sets the task FAILED and is reported to the
 //!   agent. The other tasks go on until the leader cancels the attempt.
 //! - **Restore.** Key groups go by range, splits all to every reader, event time by key group (`group_times.rs`). State of an

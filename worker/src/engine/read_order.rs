@@ -114,3 +114,34 @@ impl SourceTurn {
         Some(Duration::from_millis(PATIENCE_MS))
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::flow::cell::TaskId;
+    use holdfast_common::{AttemptId, JobId};
+
+    #[test]
+    fn a_source_waits_for_all_subtasks_while_rows_move() {
+        let id = TaskId {
+            job: JobId(1),
+            attempt: AttemptId(1),
+            vertex: VertexId(0),
+            subtask: 0,
+        };
+        let cell = Arc::new(TaskCell::new(id, 1, false, Arc::default(), 0));
+        let latch = Arc::new(InputLatch::new(2, Vec::new()));
+        let [mut turn, mut stalled] =
+            [(); 2].map(|()| SourceTurn::new(vec![latch.clone()], vec![cell.clone()]));
+        for now_ms in [0, PATIENCE_MS, 2 * PATIENCE_MS] {
+            cell.counters.records_in.fetch_add(1, Ordering::Relaxed);
+            assert!(turn.wait(now_ms).is_some() && stalled.wait(now_ms).is_some());
+        }
+        assert_eq!(stalled.wait(3 * PATIENCE_MS - 1), Some(Duration::from_millis(1)));
+        assert_eq!(stalled.wait(3 * PATIENCE_MS), None);
+        latch.count_down();
+        assert!(turn.wait(2 * PATIENCE_MS).is_some());
+        latch.count_down();
+        assert_eq!(turn.wait(2 * PATIENCE_MS), None);
+    }
+}

@@ -197,6 +197,12 @@ impl SteppedAttempt {
         self.tasks.iter().map(|task| task.cell().report()).collect()
     }
 
+    /// See [`super::TaskEngine::announce_drain`].
+    #[cfg(feature = "testing")]
+    pub(crate) fn announce_drain(&self) {
+        self.tasks.iter().for_each(|task| task.cell().set_drained());
+    }
+
     /// Mail to all tasks.
     pub(crate) fn broadcast(&self, mail: impl Fn() -> Mail) {
         self.tasks.iter().for_each(|task| task.cell().send(mail()));

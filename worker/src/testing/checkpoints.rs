@@ -33,6 +33,19 @@ impl TestHarness {
         self.end_checkpoint(TestCheckpointOutcome::COMPLETE, |job| job.below(8) == 0)
     }
 
+    /// Makes the next checkpoint a final one that omits keyed state.
+    pub fn omit_next_state(&mut self) -> Result<(), HarnessError> {
+        let checkpoint = CheckpointId(self.last.0 + 1);
+        self.attempt()?.broadcast(|| Mail::OmitState(checkpoint));
+        Ok(())
+    }
+
+    /// From now on, the end of a table in this attempt counts as that of a drain.
+    pub fn announce_drain(&mut self) -> Result<(), HarnessError> {
+        self.attempt()?.announce_drain();
+        Ok(())
+    }
+
     /// Steps the tasks until all have captured their state for a new checkpoint.
     pub fn begin_checkpoint(&mut self) -> Result<(), HarnessError> {
         let checkpoint = CheckpointId(self.last.0 + 1);

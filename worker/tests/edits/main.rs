@@ -3,6 +3,7 @@
 
 mod aggregates;
 mod corrected_expressions;
+mod ended_inputs;
 mod event_time;
 mod expiry;
 mod harmless;

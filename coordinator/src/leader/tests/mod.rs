@@ -9,6 +9,7 @@ mod damage;
 mod directories;
 mod failures;
 pub(crate) mod fakes;
+mod final_state;
 mod harness;
 mod last_commit;
 mod losses;

@@ -67,6 +67,8 @@ pub struct LeaderHarness {
     pub obstacles: Vec<String>,
     /// The missing objects that each trigger has named.
     pub excluded: Vec<Vec<String>>,
+    /// The checkpoints whose triggers have asked for no keyed state.
+    pub stateless: Vec<u64>,
     pub ends: bool,
     pub shape: JobTopology,
     /// What the leader's version makes of the script, if not that.
@@ -157,6 +159,7 @@ impl LeaderHarness {
             corrupt: BTreeSet::new(),
             obstacles: Vec::new(),
             excluded: Vec::new(),
+            stateless: Vec::new(),
             ends: false,
             shape,
             planned: None,

@@ -240,6 +240,7 @@ impl LeaderHarness {
                 }
                 a.seen = m.checkpoint;
                 self.excluded.push(m.missing_objects.clone());
+                self.stateless.extend(m.omits_state.then_some(m.checkpoint));
                 a.held = m.pause_sources.then(|| a.held.unwrap_or(m.checkpoint));
                 if worker.health.tasks_hang {
                     return;
