@@ -208,7 +208,8 @@ impl PruneColumns {
         let inlined = match expr {
             Expr::Alias(alias) => {
                 let value = definitions.inline(*alias.expr, self.0)?;
-                match value.schema_name().to_string() == alias.name {
+                let has_name = value.schema_name().to_string() == alias.name;
+                match has_name {
                     true => value,
                     false => value.alias_qualified(alias.relation, alias.name),
                 }
