@@ -340,7 +340,7 @@ impl TaskBuilder<'_> {
                 }
                 TaskInput::Source(node.uid.clone(), Box::new(head))
             }
-            None => TaskInput::Inputs(self.gate(vertex, subtask, last, watermark_ms)?),
+            None => TaskInput::Inputs(Box::new(self.gate(vertex, subtask, last, watermark_ms)?)),
         };
         let mut nodes = Vec::new();
         let mut first_history = None;

@@ -72,7 +72,7 @@ struct TaskWait {
 pub enum TaskInput {
     /// A reader, with the uid of its state.
     Source(String, Box<SourceHead>),
-    Inputs(InputGate),
+    Inputs(Box<InputGate>),
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
