@@ -241,7 +241,7 @@ fn conditions_on_top(plan: &LogicalPlan) -> Vec<Expr> {
 /// The costly nodes of a plan, with all that a reader can change of them beside their rows and columns. A filter can make an
 /// outer join an inner one, give a join its key or its interval, and bound a rank. An `OVER` that is not read is dropped, and
 /// then neither updates rows nor drops late ones.
-fn operators(plan: &LogicalPlan) -> Vec<String> {
+pub(super) fn operators(plan: &LogicalPlan) -> Vec<String> {
     let join = plan::downcast::<LogicalJoin>(plan)
         .or_else(|| Some(&plan::downcast::<LogicalLookupJoin>(plan)?.join))
         .or_else(|| Some(&plan::downcast::<LogicalTemporalJoin>(plan)?.join));

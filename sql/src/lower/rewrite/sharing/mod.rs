@@ -79,18 +79,26 @@ pub(in crate::lower) fn optimize_together(
 ) -> Result<Vec<OptimizedPlan>> {
     let may_share =
         options.merges_readers && identity::reads_a_table_twice(queries.iter().map(|(plan, _)| plan));
-    if (may_share || !options.held_filters.is_empty())
-        && let Some(plans) = with_shared_subplans(&queries, options)?
-    {
-        return Ok(plans);
-    }
-    let alone = |(plan, pos): (LogicalPlan, Pos)| {
+    let shared = match may_share || !options.held_filters.is_empty() {
+        true => with_shared_subplans(&queries, options)?,
+        false => None,
+    };
+    let optimize = |(plan, pos): (LogicalPlan, Pos)| {
         Ok(OptimizedPlan {
             plan: optimized(plan, pos, options.rules)?,
             held_filters: BTreeSet::new(),
         })
     };
-    queries.into_iter().map(alone).collect()
+    let alone: Vec<OptimizedPlan> = queries.into_iter().map(optimize).collect::<Result<_>>()?;
+    // A cut hides its subplan from the optimizer. That must never cost a query the key of a join or the bound of a rank.
+    let has_same_operators = |shared: &Vec<OptimizedPlan>| {
+        let mut pairs = shared.iter().zip(&alone);
+        pairs.all(|(shared, alone)| groups::operators(&shared.plan) == groups::operators(&alone.plan))
+    };
+    Ok(match shared.filter(has_same_operators) {
+        Some(shared) => shared,
+        None => alone,
+    })
 }
 
 /// `None` if each reader gets the plan that it would get alone.
@@ -220,13 +228,13 @@ impl JobSubplans {
                     .cloned(),
             );
             let rows = pushdown::filter_above(group.rows.plan.clone(), member.remaining.clone())?;
-            let read =
-                match node {
-                    LogicalPlan::Projection(picked) => LogicalPlan::Projection(
-                        Projection::try_new_with_schema(picked.expr, Arc::new(rows), picked.schema)?,
-                    ),
-                    _ => rows,
-                };
+            let read = match node {
+                LogicalPlan::Projection(picked) => {
+                    let read = Projection::try_new_with_schema(picked.expr, Arc::new(rows), picked.schema);
+                    LogicalPlan::Projection(read?)
+                }
+                other => plan::projection(plan::columns(&other), rows)?,
+            };
             Ok(Transformed::new(read, true, TreeNodeRecursion::Jump))
         })?;
         Ok(OptimizedPlan {
@@ -243,18 +251,28 @@ fn reader_at(plan: &LogicalPlan) -> Option<(usize, SubplanReader)> {
         other => (None, other),
     };
     let (condition, rows) = match below {
-        LogicalPlan::Filter(filter) => (Some(&filter.predicate), filter.input.as_ref()),
+        LogicalPlan::Filter(filter) => (Some(&filter.predicate), without_pruning(&filter.input)),
         other => (None, other),
     };
     let number = plan::downcast::<LogicalShared>(rows)?.number;
     let reader = SubplanReader {
         columns: match picked {
             Some(exprs) => columns_read(exprs, rows),
-            None => (0..rows.schema().fields().len()).collect(),
+            None => columns_read(&plan::columns(plan), rows),
         },
         conditions: condition.cloned().map(conjuncts).unwrap_or_default(),
     };
     Some((number, reader))
+}
+
+/// The optimizer drops unread columns before a filter, by a projection that neither computes nor renames any.
+fn without_pruning(plan: &LogicalPlan) -> &LogicalPlan {
+    match plan {
+        LogicalPlan::Projection(picked) if picked.expr.iter().all(|expr| matches!(expr, Expr::Column(_))) => {
+            without_pruning(&picked.input)
+        }
+        other => other,
+    }
 }
 
 /// The indexes of the columns of `rows` that expressions read.
