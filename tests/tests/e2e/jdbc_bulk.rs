@@ -1,6 +1,6 @@
 //! The `jdbc` sink's `COPY` and array parameters leave what its plain `INSERT`s leave.
 
-use crate::jdbc_steps::{context, put, rows, table, writer};
+use crate::jdbc_steps::{context, put, rows, table, writer_of};
 use anyhow::Result;
 use arrow::array::{
     Array, ArrayRef, BinaryArray, BooleanArray, Date32Array, Decimal128Array, Float32Array, Float64Array,
@@ -19,6 +19,10 @@ use test_kit::database::{Product, SHOP, Server};
 const ROWS: i64 = 300;
 /// A column that shows the form of the statement that has inserted its row.
 const FORM: &str = "form text DEFAULT substring(current_query() FROM '^COPY|unnest|VALUES')";
+// Writers of one job on a shared server would end each other's transactions.
+const VALUES_JOB: JobId = JobId(11);
+const TABLES_JOB: JobId = JobId(12);
+const CHANGES_JOB: JobId = JobId(13);
 const KEYS: [&[usize]; 2] = [&[], &[0]];
 
 fn spec(server: &Server, name: &str, key: &[usize]) -> TableSpec {
@@ -38,10 +42,11 @@ fn write_values(spec: TableSpec, values: &ArrayRef, count: u32) -> Result<()> {
     let indexes = UInt32Array::from_iter_values((0..count).map(|id| id % values.len() as u32));
     let words = arrow::compute::take(values.as_ref(), &indexes, None)?;
     let batch = RecordBatch::try_from_iter([("id", ids), ("word", words)])?;
-    let mut writer = writer(&TableSpec {
+    let spec = TableSpec {
         schema: batch.schema(),
         ..spec
-    })?;
+    };
+    let mut writer = writer_of(&spec, VALUES_JOB, 1)?;
     writer.write(&batch)?;
     writer.prepare(CheckpointId(1))?()?;
     Ok(())
@@ -198,7 +203,10 @@ fn jdbc_bulk_writes_each_kind_of_table_as_a_plain_insert_does() -> Result<()> {
             server.sql(&format!(
                 "DROP SCHEMA public CASCADE; CREATE SCHEMA public; {definition}"
             ))?;
-            put(&mut writer(&spec(&server, "t", key))?, &many("a"))?;
+            put(
+                &mut writer_of(&spec(&server, "t", key), TABLES_JOB, 1)?,
+                &many("a"),
+            )?;
             let found = server.sql(&format!("SELECT form, count(*) FROM {expected} GROUP BY form"))?;
             assert_eq!(found, format!("{form}\t{ROWS}"), "{definition}, key {key:?}");
         }
@@ -235,7 +243,7 @@ fn jdbc_bulk_follows_a_changed_definition_at_once() -> Result<()> {
             "DROP SCHEMA public CASCADE; CREATE SCHEMA public;
              CREATE TABLE t (id int PRIMARY KEY, word date); CREATE TABLE other (id int, word timestamp)",
         )?;
-        let mut writer = writer(&spec(&server, "t", key))?;
+        let mut writer = writer_of(&spec(&server, "t", key), CHANGES_JOB, 1)?;
         put(&mut writer, &[(-1, word)])?;
         server.sql(change)?;
         put(&mut writer, &many(word))?;
