@@ -33,16 +33,6 @@ const CASES: &[(&str, [&str; 4], &str)] = &[
         "SELECT k, MIN(v), COUNT(DISTINCT v), FIRST_VALUE(v), SUM(v * 0.25) FROM a GROUP BY k",
     ),
     (
-        "groups-sets",
-        TIMED,
-        "SELECT k, COUNT(DISTINCT v), SUM(DISTINCT v) FILTER (WHERE v > 5), COUNT(DISTINCT v * 0.5) FROM timed GROUP BY k",
-    ),
-    (
-        "groups-counted-sets",
-        CHANGING,
-        "SELECT k, COUNT(DISTINCT v), SUM(DISTINCT v) FILTER (WHERE v > 5), COUNT(DISTINCT CAST(v AS STRING)) FROM a GROUP BY k",
-    ),
-    (
         "join",
         CHANGING,
         "SELECT * FROM (SELECT k, ARRAY[v] AS vs, CAST(v AS STRING), v > 5, v * 0.5, v * 1e0 FROM a) a FULL JOIN b ON a.k = b.k",

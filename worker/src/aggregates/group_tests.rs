@@ -9,7 +9,7 @@ use super::{
 };
 use crate::state::bytes::{StateReader, StateWriter};
 use crate::state::table::StateValue;
-use crate::state::values::changes::replicate;
+use crate::state::values::changes::{ChangeWriter, replicate};
 use arrow::array::{ArrayRef, BooleanArray, Decimal128Array, Float64Array, Int64Array, StringArray};
 use arrow::datatypes::DataType;
 use arrow::record_batch::RecordBatch;
@@ -446,4 +446,19 @@ fn calls_over_one_argument_store_each_value_once() {
         "1601020001040606010a02010c",
     ];
     assert_eq!(hex(&encoded(&groups.packed[0])), stored.concat());
+
+    let change_set = |group: &mut PackedGroup| hex(&ChangeWriter::of(group, &[], true).into_bytes());
+    let whole =
+        "0300000000000000 03000000 00010200000000000000 00010100000000000000 0400 01020001040606010a02010c";
+    assert_eq!(change_set(&mut groups.packed[0]), whole.replace(' ', ""));
+    groups.apply(
+        &[GroupedRow {
+            filters: 1,
+            ..rows[2]
+        }],
+        &[RowKind::Insert],
+        1,
+    );
+    let partial = "0400000000000000 03000000 00010200000000000000 00010200000000000000 0401 06 03 04010c";
+    assert_eq!(change_set(&mut groups.packed[0]), partial.replace(' ', ""));
 }
