@@ -114,3 +114,23 @@ fn wrong_definitions_are_named() {
     }
     assert!(refusal(("driver", "any"), nested::array(DataType::Int32)).contains("column 'c'"));
 }
+
+#[test]
+fn the_policy_never_turns_filter_pushdown_off() {
+    use holdfast_dataflow::connector::Source;
+    use holdfast_dataflow::scan_filter::{ColumnCondition, ColumnTest};
+    for (policy, expected) in [("always", true), ("NEVER", false)] {
+        let options = [
+            ("url", "jdbc:mysql://a/d"),
+            ("table-name", "t"),
+            ("filter.handling.policy", policy),
+        ];
+        let spec = test_table("jdbc", &options, &[("c", DataType::Int32)]);
+        let condition = ColumnCondition {
+            column: 0,
+            field: spec.schema.fields()[0].clone(),
+            test: ColumnTest::IsNull,
+        };
+        assert_eq!(JdbcSource::new(&spec).unwrap().can_filter(&condition), expected);
+    }
+}
