@@ -34,7 +34,7 @@ install_native_peers() {
 slice() {
     mkdir -p "$results/docs/data"
     measure nexmark --baseline "$holdfast" --events 5000 --only q0,q17 && step "bench: report" report
-    measure slices --baseline "$holdfast" --events 2000 --slices 3 --only "$(in_turn q9 q16 join-ttl top-n-retract)" \
+    measure slices --baseline "$holdfast" --events 2000 --slices 3 --only "$(in_turn q9 q16 join-retract top-n-ttl)" \
         --backend "$(in_turn hashmap rocksdb hashmap)"
     measure expressions --baseline "$holdfast" --rows 1000 --only five-json-values,floor-to-hour
     measure commands
@@ -54,7 +54,7 @@ soak() {
     slice
     measure soak
     measure old-tables --only files,restart --files 10000 --partitions 100
-    measure slices --baseline "$holdfast" --events 5000 --slices 3
+    measure slices --baseline "$holdfast" --events 50000 --slices 3
     if step "bench: dbsp and DuckDB" install_native_peers; then
         measure slices --dbsp "$tools/dbsp/dist/nexmark-dbsp" --events 5000 --slices 3
         measure expressions --duckdb "$tools/duckdb/bin/python" --rows 10000
