@@ -1,11 +1,10 @@
 //! Parquet files. The library is used with one reader type and one writer type, since each further one is compiled anew.
 
-use super::dictionaries::is_nearly_unique;
+use super::dictionaries::FirstRows;
 use super::read;
 use crate::error::{ConversionError, FileError};
 use crate::file::binary::{BinaryCodec, BinaryEncoder, EncoderFactory, OpenedFile, Selection, bytes_at};
 use crate::file::input::InputFile;
-use arrow::array::ArrayRef;
 use arrow::compute::{CastOptions, cast_with_options};
 use arrow::datatypes::{DataType, FieldRef, Fields, Schema, SchemaRef, TimeUnit};
 use arrow::record_batch::RecordBatch;
@@ -84,7 +83,8 @@ impl BinaryCodec for ParquetCodec {
         let (schema, properties) = (Arc::new(Schema::new(fields)), properties(options)?);
         Ok(Box::new(move || {
             Ok(Box::new(ParquetEncoder {
-                writer: None,
+                writer: new_writer(&schema, properties.clone())?,
+                first_rows: Some(FirstRows::default()),
                 properties: properties.clone(),
                 schema: schema.clone(),
             }))
@@ -146,39 +146,58 @@ fn properties(options: &Options<'_>) -> Result<WriterProperties, ConnectorError>
         .build())
 }
 
+fn new_writer(schema: &SchemaRef, properties: WriterProperties) -> Result<ArrowWriter<Vec<u8>>, FileError> {
+    let options = ArrowWriterOptions::new()
+        .with_properties(properties)
+        .with_skip_arrow_metadata(true);
+    ArrowWriter::try_new_with_options(Vec::new(), schema.clone(), options).map_err(FileError::encode)
+}
+
 struct ParquetEncoder {
-    /// `None` before the first rows. It counts its offsets itself, so that what it has written can be taken away.
-    writer: Option<ArrowWriter<Vec<u8>>>,
+    /// It counts its offsets itself, so that what it has written can be taken away.
+    writer: ArrowWriter<Vec<u8>>,
     properties: WriterProperties,
     schema: SchemaRef,
+    /// All rows that the writer has, until the dictionaries are chosen.
+    first_rows: Option<FirstRows>,
 }
 
 impl ParquetEncoder {
-    /// The `columns` of the first call decide which ones get a dictionary.
-    fn writer(&mut self, columns: &[ArrayRef]) -> Result<&mut ArrowWriter<Vec<u8>>, FileError> {
-        match &mut self.writer {
-            Some(writer) => Ok(writer),
-            missing => {
-                let mut properties = self.properties.clone().into_builder();
-                for (values, field) in columns.iter().zip(self.schema.fields()) {
-                    let path = ColumnPath::new(vec![field.name().clone()]);
-                    if self.properties.dictionary_enabled(&path) && is_nearly_unique(values) {
-                        properties = properties.set_column_dictionary_enabled(path, false);
-                    }
-                }
-                let options = ArrowWriterOptions::new()
-                    .with_properties(properties.build())
-                    .with_skip_arrow_metadata(true);
-                let writer = ArrowWriter::try_new_with_options(Vec::new(), self.schema.clone(), options);
-                Ok(missing.insert(writer.map_err(FileError::encode)?))
-            }
+    /// Called before `rows` are written. Once there are enough, it starts over without dictionaries for unique columns.
+    fn choose_dictionaries(&mut self, rows: &RecordBatch) -> Result<(), FileError> {
+        let Some(mut first) = self.first_rows.take() else {
+            return Ok(());
+        };
+        if first.try_add(rows) {
+            self.first_rows = Some(first);
+            return Ok(());
         }
+        let fields = self.schema.fields().iter().enumerate();
+        let paths = fields.map(|(column, field)| (column, ColumnPath::new(vec![field.name().clone()])));
+        let mut unique = paths
+            .filter(|(column, path)| {
+                self.properties.dictionary_enabled(path) && first.is_nearly_unique(*column, rows)
+            })
+            .peekable();
+        if unique.peek().is_none() {
+            return Ok(());
+        }
+        let properties = unique.fold(self.properties.clone().into_builder(), |properties, (_, path)| {
+            properties.set_column_dictionary_enabled(path, false)
+        });
+        self.writer = new_writer(&self.schema, properties.build())?;
+        for earlier in first.batches() {
+            self.writer.write(earlier).map_err(FileError::encode)?;
+        }
+        Ok(())
     }
 
     fn drain_into(&mut self, out: &mut Vec<u8>) {
-        if let Some(writer) = &mut self.writer {
-            out.extend(std::mem::take(writer.inner_mut()));
+        let bytes = std::mem::take(self.writer.inner_mut());
+        if !bytes.is_empty() || !self.writer.flushed_row_groups().is_empty() {
+            self.first_rows = None;
         }
+        out.extend(bytes);
     }
 }
 
@@ -196,25 +215,24 @@ impl BinaryEncoder for ParquetEncoder {
             })
         });
         let rows = RecordBatch::try_new(self.schema.clone(), columns.collect::<Result<_, _>>()?)?;
-        self.writer(rows.columns())?
-            .write(&rows)
-            .map_err(FileError::encode)?;
+        self.choose_dictionaries(&rows)?;
+        self.writer.write(&rows).map_err(FileError::encode)?;
         self.drain_into(out);
         Ok(())
     }
 
     fn buffered_bytes(&self) -> usize {
-        self.writer.as_ref().map_or(0, ArrowWriter::in_progress_size)
+        self.writer.in_progress_size()
     }
 
     fn flush(&mut self, out: &mut Vec<u8>) -> Result<(), FileError> {
-        self.writer(&[])?.flush().map_err(FileError::encode)?;
+        self.writer.flush().map_err(FileError::encode)?;
         self.drain_into(out);
         Ok(())
     }
 
     fn finish(&mut self, out: &mut Vec<u8>) -> Result<(), FileError> {
-        self.writer(&[])?.finish().map_err(FileError::encode)?;
+        self.writer.finish().map_err(FileError::encode)?;
         self.drain_into(out);
         Ok(())
     }
