@@ -21,12 +21,13 @@ fn object_id(table: &TableDefinition) -> String {
     format!("{}::regclass::oid", literal(&table.sql_name()))
 }
 
-/// A changed column, a first rule or trigger, and row-level security each write a new version of one of these rows.
+/// What `COPY` and arrays would miss in silence: a rule, and a changed column, whose catalog row then has a new version. Both
+/// fire a new trigger, and `COPY` fails under new row-level security.
 fn version_query(table: &TableDefinition) -> String {
     let id = object_id(table);
     format!(
-        "SELECT sum(xmin::text::int8)::text FROM (SELECT xmin FROM pg_class WHERE oid = {id} \
-         UNION ALL SELECT xmin FROM pg_attribute WHERE attrelid = {id}) AS versions"
+        "SELECT concat(relhasrules, (SELECT sum(xmin::text::int8) FROM pg_attribute WHERE attrelid = {id})) \
+         FROM pg_class WHERE oid = {id}"
     )
 }
 
