@@ -90,15 +90,39 @@ pub(in crate::lower) fn optimize_together(
         })
     };
     let alone: Vec<OptimizedPlan> = queries.into_iter().map(optimize).collect::<Result<_>>()?;
-    // A cut hides its subplan from the optimizer. That must never cost a query the key of a join or the bound of a rank.
-    let has_same_operators = |shared: &Vec<OptimizedPlan>| {
+    let is_faithful = |shared: &Vec<OptimizedPlan>| {
         let mut pairs = shared.iter().zip(&alone);
-        pairs.all(|(shared, alone)| groups::operators(&shared.plan) == groups::operators(&alone.plan))
+        pairs.all(|(shared, alone)| shared.is_faithful_to(&alone.plan))
     };
-    Ok(match shared.filter(has_same_operators) {
+    Ok(match shared.filter(is_faithful) {
         Some(shared) => shared,
         None => alone,
     })
+}
+
+impl OptimizedPlan {
+    /// Whether the plan differs from its query's unshared one only in columns and held filters. A cut hides its subplan from the
+    /// optimizer. That must neither cost a rank its bound, nor leave a filter above state without an id that updates compare.
+    fn is_faithful_to(&self, alone: &LogicalPlan) -> bool {
+        groups::operators(&self.plan) == groups::operators(alone)
+            && (!self.held_filters.is_empty()
+                || condition_depths(&self.plan, 0) == condition_depths(alone, 0))
+    }
+}
+
+/// The sum, over all conditions of a plan, of the costly nodes above them. `depth` of those are above the plan.
+fn condition_depths(plan: &LogicalPlan, depth: usize) -> usize {
+    let depth = depth + usize::from(identity::is_costly(plan));
+    let has_conditions = matches!(plan, LogicalPlan::Filter(_)) || plan.inputs().len() > 1;
+    let own = match has_conditions {
+        true => plan.expressions().into_iter().flat_map(conjuncts).count(),
+        false => 0,
+    };
+    let below = plan
+        .inputs()
+        .into_iter()
+        .map(|input| condition_depths(input, depth));
+    own * depth + below.sum::<usize>()
 }
 
 /// `None` if each reader gets the plan that it would get alone.
