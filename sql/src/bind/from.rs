@@ -12,7 +12,7 @@ use crate::plan::nodes::join::{JoinOptions, LogicalJoin};
 use crate::plan::nodes::lookup_join::LogicalLookupJoin;
 use crate::plan::nodes::temporal_join::LogicalTemporalJoin;
 use crate::plan::nodes::unnest::LogicalUnnest;
-use crate::plan::{self, ColumnLineage, ExtensionNode, pushdown};
+use crate::plan::{self, ColumnLineage, ExprNumbers, ExtensionNode, pushdown};
 use crate::types;
 use arrow::datatypes::{DataType, Field};
 use datafusion_common::TableReference;
@@ -264,10 +264,8 @@ impl Binder<'_> {
                 "leave the alias out",
             )),
             JoinConstraint::Natural => {
-                let [left, right] = inputs
-                    .each_ref()
-                    .map(|plan| visible(plan).map(|(_, name)| name).collect::<Vec<_>>());
-                let common = left.into_iter().filter(|name| right.contains(name));
+                let right = BTreeSet::from_iter(visible(&inputs[1]));
+                let common = visible(&inputs[0]).filter(|name| right.contains(name));
                 let names: Vec<Ident> = common.map(Ident::new).collect();
                 using(options, inputs, &names, pos, self.catalog.rules())
             }
@@ -487,11 +485,10 @@ fn kind_of(operator: &JoinOperator, pos: Pos) -> Result<(JoinKind, &JoinConstrai
     Ok((kind, constraint))
 }
 
-/// The columns that `*` expands to, with their indexes and names.
-fn visible(plan: &LogicalPlan) -> impl Iterator<Item = (usize, &str)> + Clone {
-    let all = (0..plan.schema().fields().len()).map(|index| (index, plan.schema().qualified_field(index)));
-    all.filter(|(_, (table, _))| !is_merged(*table))
-        .map(|(index, (_, field))| (index, field.name().as_str()))
+/// The names of the columns that `*` expands to.
+fn visible(plan: &LogicalPlan) -> impl Iterator<Item = &str> + Clone {
+    let columns = plan.schema().iter().filter(|(table, _)| !is_merged(*table));
+    Vec::from_iter(columns.map(|(_, field)| field.name().as_str())).into_iter()
 }
 
 /// A join by columns of equal names. Each pair is merged into one column, and these come first.
@@ -505,13 +502,16 @@ fn using(
     let table = unnamed(&[&inputs[0], &inputs[1]]);
     let mut conditions = Vec::new();
     let mut columns = Vec::new();
-    let mut merged = Vec::new();
+    let mut merged = ExprNumbers::default();
+    let resolvers = inputs.each_ref().map(|plan| ColumnResolver::new(plan.schema()));
     for name in names {
         let pos = pos.ident(name);
-        let [left, right] = [(&inputs[0], "left"), (&inputs[1], "right")].map(|(plan, side)| {
-            let mut found = visible(plan).filter(|(_, column)| *column == name.value);
+        let [left, right] = [(0, "left"), (1, "right")].map(|(input, side)| {
+            let plan = &inputs[input];
+            let named = resolvers[input].named(&name.value).iter().copied();
+            let mut found = named.filter(|index| !is_merged(plan.schema().qualified_field(*index).0));
             let reason = match (found.next(), found.next()) {
-                (Some((index, _)), None) => {
+                (Some(index), None) => {
                     let (table, field) = plan.schema().qualified_field(index);
                     return Ok(Typed::new(
                         Expr::from((table, field)),
@@ -522,7 +522,7 @@ fn using(
                 (None, _) => format!(
                     "no column '{}'{}",
                     name.value,
-                    hint(&name.value, "columns", visible(plan).map(|c| c.1))
+                    hint(&name.value, "columns", visible(plan))
                 ),
                 _ => format!("several columns '{}': write ON", name.value),
             };
@@ -535,7 +535,8 @@ fn using(
         let right = right?;
         super::raw::check_same(&left.ty, &right.ty, pos)?;
         conditions.push(typing::compare(left.clone(), Operator::Eq, right.clone(), pos, rules)?.expr);
-        merged.extend([left.expr.clone(), right.expr.clone()]);
+        merged.add(&left.expr);
+        merged.add(&right.expr);
         let ty = types::common(&left.ty, &right.ty, rules).unwrap_or_else(|| left.ty.clone());
         let value = match options.kind {
             JoinKind::Full => {
@@ -552,7 +553,7 @@ fn using(
         plan.schema()
             .iter()
             .map(|(table, field)| match (Expr::from((table, field)), table) {
-                (column, Some(table)) if merged.contains(&column) => {
+                (column, Some(table)) if merged.get(&column).is_some() => {
                     column.alias_qualified(Some(TableReference::partial(MERGED, table.table())), field.name())
                 }
                 (column, _) => column,

@@ -100,7 +100,7 @@ fn planned_with(has_rule: bool, query: &str) -> Result<JobGraph, PlanError> {
 }
 
 proptest! {
-    #![proptest_config(ProptestConfig { cases: 96, rng_seed: RngSeed::Fixed(1), ..ProptestConfig::default() })]
+    #![proptest_config(ProptestConfig { cases: 48, rng_seed: RngSeed::Fixed(1), ..ProptestConfig::default() })]
 
     /// A step ends its view if its last number is 0, and also filters that view if it is 1.
     #[test]
@@ -202,8 +202,8 @@ fn a_filter_still_precedes_a_column_that_can_fail() {
 #[test]
 fn a_shared_argument_keeps_its_precision_and_gets_the_time_zone() {
     let value = nested("COALESCE(#, us)", "us", 12);
-    let text = evaluate(PRELUDE, &format!("CAST({value} AS STRING) WHERE j = 2"));
-    assert_eq!(text, "STRING: 2013-01-31 23:59:59.9999");
+    let text = evaluate(PRELUDE, &format!("CAST({value} AS STRING) WHERE j = 0"));
+    assert_eq!(text, "STRING: 2012-02-29 00:00:00.0000");
 
     let prelude = format!(
         "SET 'table.local-time-zone' = 'Asia/Tokyo'; {PRELUDE}

@@ -6,7 +6,7 @@ use crate::error::{self, PlanError, Pos, Result};
 use crate::lower::Lowering;
 use crate::lower::branch::{Branch, Branches, column, ordered_conjunction, substitute};
 use crate::lower::dag::{DagNode, Exchange};
-use crate::lower::input::{append_fields, key};
+use crate::lower::input::{self, append_fields};
 use crate::lower::sink::SinkPath;
 use crate::physical::Compiler;
 use crate::plan;
@@ -32,17 +32,8 @@ impl Lowering<'_> {
         let attributes: Vec<_> = join.inputs.iter().map(plan::time_attributes).collect();
         let JoinInfo { keys, bound, rest } = JoinInfo::of(join, &attributes);
         let side = |lowering: &mut Self, side: usize| {
-            let values: Vec<Expr> = keys
-                .iter()
-                .map(|of_pair| {
-                    key(
-                        &of_pair.values[side],
-                        &join.inputs[side],
-                        floats::as_nested_key,
-                        lowering.rules,
-                    )
-                })
-                .collect();
+            let values = Vec::from_iter(keys.iter().map(|of_pair| of_pair.values[side].clone()));
+            let values = input::keys(&values, &join.inputs[side], floats::as_nested_key, lowering.rules);
             lowering.input(
                 &join.inputs[side],
                 plan::columns(&join.inputs[side]),

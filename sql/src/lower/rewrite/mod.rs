@@ -11,6 +11,7 @@ pub(super) mod sharing;
 mod simplify;
 pub(super) mod subquery_bounds;
 pub(super) mod time_zone;
+mod unions;
 
 pub(super) use function_calls::CallNumbers;
 pub(crate) use function_calls::split_calls;

@@ -4,6 +4,7 @@ use super::filters;
 use super::pass::Pass;
 use super::projections::PruneColumns;
 use super::simplify::{Simplify, normalize_comparisons};
+use super::unions::FlattenUnions;
 use crate::columns::ColumnResolver;
 use crate::error::{self, DataFusionResult, Pos, Result};
 use crate::plan::nodes::group_aggregate::LogicalGroupAggregate;
@@ -15,7 +16,6 @@ use datafusion_common::tree_node::{Transformed, TreeNode};
 use datafusion_expr::logical_plan::Projection;
 use datafusion_expr::utils::split_conjunction_owned;
 use datafusion_expr::{Expr, LogicalPlan, LogicalPlanBuilder, TableScan};
-use datafusion_optimizer::optimize_unions::OptimizeUnions;
 use datafusion_optimizer::{ApplyOrder, Optimizer, OptimizerConfig, OptimizerContext, OptimizerRule};
 use holdfast_common::plan_rules::PlanRules;
 use std::collections::{BTreeSet, HashSet};
@@ -28,7 +28,7 @@ pub(super) fn optimize(plan: LogicalPlan, pos: Pos, rules: PlanRules) -> Result<
     }
     let passes: Vec<Arc<dyn OptimizerRule + Send + Sync>> = vec![
         Arc::new(Pass(Simplify)),
-        Arc::new(Pass(OptimizeUnions::new())),
+        Arc::new(Pass(FlattenUnions)),
         Arc::new(Pass(PushDown { rules })),
         Arc::new(PruneColumns(rules)),
     ];

@@ -11,7 +11,7 @@
 
 use crate::columns::ColumnResolver;
 use crate::error::DataFusionResult;
-use crate::plan::may_be_null;
+use crate::plan::{may_be_null, schemas};
 use arrow::datatypes::DataType;
 use datafusion_common::config::ConfigOptions;
 use datafusion_common::tree_node::{Transformed, TreeNode, TreeNodeRecursion};
@@ -64,7 +64,7 @@ impl OptimizerRule for Simplify {
         let options = config.options();
         let names = NamePreserver::new(&plan);
         plan.map_expressions(|expr| {
-            if matches!(&expr, Expr::Column(_)) {
+            if schemas::copied_index(&expr, &columns).is_some() {
                 return Ok(Transformed::no(expr));
             }
             let simplifier = Simplifier::new(read_schema(&expr, &columns), &options);

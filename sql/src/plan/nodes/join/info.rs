@@ -53,7 +53,7 @@ impl<'a> JoinColumns<'a> {
     }
 
     pub(super) fn type_of(&self, expr: &Expr, side: usize) -> Option<DataType> {
-        expr.get_type(self.0[side].schema()).ok()
+        expr.get_type(&self.0[side]).ok()
     }
 }
 
