@@ -182,6 +182,7 @@ WINDOW_BY_MOD = """SELECT MIN(n), COUNT(*) FROM TABLE(TUMBLE(TABLE events, DESCR
     GROUP BY MOD(big, 7), window_start, window_end"""
 QUOTIENTS = """SELECT id, CASE WHEN amount > 500 THEN quotient END, UUID()
     FROM (SELECT id, amount, 10000 / (amount + 1) AS quotient FROM {})"""
+NULL_UP_TO_4 = "NULLIF(NULLIF(NULLIF(NULLIF({}, 1), 2), 3), 4)"
 
 RULES = {
     # This release stores no signatures, so its state is matched by the kinds of the operators.
@@ -202,7 +203,9 @@ RULES = {
         r"DECIMAL\(38, 1\)",
     ),
     # The stored groups stay, and a later row counts for the next day.
-    "corrected-key": Rule("c9aec77", f"{COUNTS} CEIL(d TO DAY)", counts(lambda event: event.day + event.is_corrected), r"CEIL\(d TO DAY\)"),
+    "corrected-key": Rule(
+        "c9aec77", f"{COUNTS} CEIL(d TO DAY)", counts(lambda event: event.day + event.is_corrected), r"CEIL\(d TO DAY\)"
+    ),
     # The stored key has the bits of -0.0.
     "nested-float-key": Rule("c9aec77", f"{COUNTS} ARRAY[x]", counts(lambda event: event.x), "CANONICAL"),
     "deferred-column": Rule(
@@ -263,7 +266,9 @@ RULES = {
         "IntervalJoin",
         parallelism=1,
     ),
-    "guard-in-view": Rule("2bc2c7e", QUOTIENTS.format("keyed_items"), guarded_quotients, "THEN quotient", more_columns=", drawn STRING"),
+    "guard-in-view": Rule(
+        "2bc2c7e", QUOTIENTS.format("keyed_items"), guarded_quotients, "THEN quotient", more_columns=", drawn STRING"
+    ),
     # This release has the guard only in jobs without a join.
     "guard-beside-join": Rule(
         "2c6ca23",
@@ -271,6 +276,20 @@ RULES = {
         guarded_quotients,
         "THEN quotient",
         more_columns=", drawn STRING",
+    ),
+    "repeated-argument": Rule(
+        "2c6ca23",
+        f"{COUNTS} {NULL_UP_TO_4.format('n % 7')}",
+        counts(lambda event: None if 1 <= event.n % 7 <= 4 else event.n % 7),
+        r"LET\(",
+    ),
+    # The filter is written after the state, and is pushed below it.
+    "repeated-column": Rule(
+        "2c6ca23",
+        f"""SELECT a, b FROM (SELECT MIN(n) AS a, COUNT(*) AS b, n % 7 AS k FROM events GROUP BY n % 7)
+            WHERE {NULL_UP_TO_4.format("k")} IS NOT NULL""",
+        lambda given: [row for row in counts(lambda event: event.n % 7)(given) if row[0] in (0, 5, 6)],
+        r"LET\(",
     ),
 }
 
@@ -292,7 +311,9 @@ def change_day(operation: str, n: int) -> None:
 def script(name: str, rule: Rule) -> str:
     watermark = "ts TIMESTAMP(3), WATERMARK FOR ts AS ts - INTERVAL '30' SECOND"
     item = "id INT, shop INT, amount INT"
-    tables = f"CREATE TABLE events (n INT, v INT, big DECIMAL(38, 0), x DOUBLE, d DATE, {watermark}) {monitored('events', 'json')}"
+    tables = (
+        f"CREATE TABLE events (n INT, v INT, big DECIMAL(38, 0), x DOUBLE, d DATE, {watermark}) {monitored('events', 'json')}"
+    )
     if "items" in rule.head + rule.query:
         tables += f"""
 CREATE TABLE items ({item}) {monitored("items", "debezium-json")}
