@@ -79,13 +79,12 @@ pub(super) fn restore(table: &mut EncodedTable, state: RestoredState<'_>) -> Res
         .fold(least_clock_ms, i64::max);
     let timers_from_ms = tables().filter_map(|table| table.timers_from_ms).min();
     let mut row_log = RowLogSummary::default();
-    if kind.logs_rows {
-        for table in tables() {
-            row_log = row_log.union(RowLogSummary::decode(&table.directory)?);
-        }
-        if state.stored.is_none() || !backend.edit.former_ttl_ms.is_empty() {
-            row_log = row_log.union(RowLogSummary::UNKNOWN_GARBAGE);
-        }
+    for table in tables().filter(|_| kind.logs_rows) {
+        row_log.add(&table.directory)?;
+    }
+    let has_new_ttl = !backend.edit.former_ttl_ms.is_empty();
+    if has_new_ttl {
+        row_log.forget_garbage();
     }
     let retained = backend.retained.as_ref();
     if let Some(kept) = retained.and_then(|retained| retained.take(&backend.owner, state.checkpoint)) {
@@ -100,7 +99,7 @@ pub(super) fn restore(table: &mut EncodedTable, state: RestoredState<'_>) -> Res
         } {
             Ok(kept) => {
                 *store = kept;
-                if !backend.edit.former_ttl_ms.is_empty() {
+                if kind.logs_rows && has_new_ttl {
                     store.rows.restored(row_log);
                 }
                 *store.listings.lock() =
@@ -115,7 +114,9 @@ pub(super) fn restore(table: &mut EncodedTable, state: RestoredState<'_>) -> Res
         }
     }
     let promoted = promote_standby(store, backend, &state)?;
-    store.rows.restored(row_log);
+    if kind.logs_rows {
+        store.rows.restored(row_log);
+    }
     let lost = usize::from(inject::bug(bugs::STATE_LOST_ON_RESTORE));
     for chunk in state.keyed.skip(lost) {
         let chunk = chunk?;
@@ -127,9 +128,9 @@ pub(super) fn restore(table: &mut EncodedTable, state: RestoredState<'_>) -> Res
     let mark = BarrierMark {
         checkpoint: state.checkpoint,
         // The job may return to the script that took the checkpoint, and to its TTL.
-        expired_ms: match backend.edit.former_ttl_ms.is_empty() {
-            true => kind.expired_ms(clock_ms),
-            false => kind.formerly_expired_ms,
+        expired_ms: match has_new_ttl {
+            false => kind.expired_ms(clock_ms),
+            true => kind.formerly_expired_ms,
         },
     };
     let Some(stored) = state.stored else {

@@ -8,6 +8,7 @@
 //! |---|---|
 //! | `page.rs` | references and pages, and their stored format |
 //! | `layers.rs` | the pages of one key group, and which of them a checkpoint has covered |
+//! | `summary.rs` | what a checkpoint holds beside the pages |
 //! | `spill.rs` | pages on a local disk, and the cache of their rows |
 //! | `access.rs` | what an operator does with the rows of one key |
 //! | `gather.rs` | turns many rows into columns |
@@ -17,9 +18,9 @@ mod gather;
 mod layers;
 pub(super) mod page;
 mod spill;
+mod summary;
 
 use super::StateError;
-use super::bytes::{StateReader, StateWriter};
 use super::store::overflow::Overflow;
 use layers::PageLayers;
 use page::{LogPage, OpenPage};
@@ -32,11 +33,12 @@ pub use access::TestRowLog;
 pub use access::{GroupRows, SoughtRow};
 pub use gather::RowGatherer;
 pub use page::{RowRef, StateRow, row_hash};
+pub use summary::RowLogSummary;
 
-/// A key group is collected once this share of its rows is released. Each has its own threshold, so that they take turns.
-const COLLECTED_PERCENT: Range<usize> = 30..51;
-/// A collection leaves a key group as it is if it finds less garbage, since a checkpoint would have to write all of it.
-const COMPACTED_PERCENT_MIN: usize = 25;
+/// Key groups are collected in turn while this share of all rows is released. Each then has a third of garbage.
+const COLLECTED_PERCENT: usize = 20;
+/// A key group with less garbage stays as it is, since a checkpoint would have to write all of it.
+const COMPACTED_PERCENT_MIN: usize = 15;
 /// A page is copied unless it has this share of live rows.
 const KEPT_PERCENT_MIN: usize = 88;
 /// When pages exceed their memory, one part in so many of it is freed.
@@ -48,58 +50,13 @@ struct GroupLog {
     open: OpenPage,
     /// Of the rows that were released since the last collection.
     garbage_bytes: usize,
-    /// It is queued for a collection.
+    /// It is queued for a collection out of turn.
     is_due: bool,
 }
 
 impl GroupLog {
     fn row_bytes(&self) -> usize {
         self.layers.row_bytes() + self.open.row_bytes()
-    }
-}
-
-/// What a checkpoint holds of a row log beside its pages.
-#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
-pub struct RowLogSummary {
-    /// No page has this number or a greater one.
-    next_page: u64,
-    garbage_percent: u8,
-}
-
-impl RowLogSummary {
-    /// For state that is not stored as runs, or whose values an update has let expire: every key group is collected.
-    pub const UNKNOWN_GARBAGE: Self = Self {
-        next_page: 0,
-        garbage_percent: 100,
-    };
-
-    /// Empty if the table has never had a page.
-    pub fn encode(self) -> Vec<u8> {
-        let mut out = StateWriter::default();
-        if self.next_page > 0 {
-            out.trimmed(self.next_page);
-            out.u8(self.garbage_percent);
-        }
-        out.out
-    }
-
-    pub fn decode(bytes: &[u8]) -> Result<Self, StateError> {
-        if bytes.is_empty() {
-            return Ok(Self::default());
-        }
-        let mut from = StateReader::new(bytes);
-        Ok(Self {
-            next_page: from.trimmed()?,
-            garbage_percent: from.u8()?,
-        })
-    }
-
-    /// Of the logs of two former subtasks together.
-    pub fn union(self, other: Self) -> Self {
-        Self {
-            next_page: self.next_page.max(other.next_page),
-            garbage_percent: self.garbage_percent.max(other.garbage_percent),
-        }
     }
 }
 
@@ -158,9 +115,14 @@ pub struct StateRowLog {
     groups: Vec<GroupLog>,
     /// The least number of a new page.
     first_page: u64,
-    /// The restored checkpoint's share of garbage, until its pages are loaded.
-    restored_garbage_percent: u8,
-    /// Key groups that wait for a collection.
+    /// Of the restored checkpoint, until its pages are loaded.
+    restored: Option<RowLogSummary>,
+    /// Of all key groups.
+    row_bytes: usize,
+    garbage_bytes: usize,
+    /// The key group, counted from the first, whose turn is next.
+    next_collected: usize,
+    /// Key groups that may have garbage which was not released.
     due: VecDeque<u32>,
     /// Of the pages in memory, and of those in files.
     memory_bytes: usize,
@@ -179,7 +141,10 @@ impl StateRowLog {
             own: own.clone(),
             groups: Vec::new(),
             first_page: 0,
-            restored_garbage_percent: 0,
+            restored: None,
+            row_bytes: 0,
+            garbage_bytes: 0,
+            next_collected: 0,
             due: VecDeque::new(),
             memory_bytes: 0,
             spilled_bytes: 0,
@@ -220,9 +185,11 @@ impl StateRowLog {
     /// Changes one key group's pages, and counts their bytes anew.
     fn change<T>(&mut self, index: usize, change: impl FnOnce(&mut PageLayers, &mut PageSpill) -> T) -> T {
         let layers = &mut self.groups[index].layers;
+        self.row_bytes -= layers.row_bytes();
         self.memory_bytes -= layers.memory_bytes();
         self.spilled_bytes -= layers.spilled_bytes();
         let changed = change(layers, &mut self.spill);
+        self.row_bytes += layers.row_bytes();
         self.memory_bytes += layers.memory_bytes();
         self.spilled_bytes += layers.spilled_bytes();
         changed
@@ -254,6 +221,7 @@ impl StateRowLog {
         let index = self.index_of(group);
         let open = &mut self.groups[index].open;
         let appended = open.append(row);
+        self.row_bytes += row.len();
         if open.is_full() {
             self.end_page(index);
         }
@@ -262,6 +230,7 @@ impl StateRowLog {
 
     fn end_page(&mut self, index: usize) {
         if let Some(page) = self.groups[index].open.finish() {
+            self.row_bytes -= page.row_bytes();
             self.change(index, |layers, _| layers.push(page));
         }
     }
@@ -270,20 +239,16 @@ impl StateRowLog {
     #[inline]
     pub fn release(&mut self, group: u32, row: RowRef) {
         let index = self.index_of(group);
-        self.add_garbage(index, row.len as usize);
+        self.set_garbage(index, self.groups[index].garbage_bytes + row.len as usize);
     }
 
     #[inline]
-    fn add_garbage(&mut self, index: usize, bytes: usize) {
-        let log = &mut self.groups[index];
-        log.garbage_bytes += bytes;
-        let percent = COLLECTED_PERCENT.start + index * 8 % COLLECTED_PERCENT.len();
-        if 100 * log.garbage_bytes >= percent * log.row_bytes() {
-            self.make_due(self.own.start + index as u32);
-        }
+    fn set_garbage(&mut self, index: usize, bytes: usize) {
+        self.garbage_bytes += bytes;
+        self.garbage_bytes -= std::mem::replace(&mut self.groups[index].garbage_bytes, bytes);
     }
 
-    /// Queues a key group for a collection, if it has rows.
+    /// Queues a key group for a collection out of turn, if it has rows.
     pub fn make_due(&mut self, group: u32) {
         let log = self.groups.get_mut((group - self.own.start) as usize);
         if let Some(log) = log.filter(|log| !log.is_due && log.row_bytes() > 0) {
@@ -294,16 +259,34 @@ impl StateRowLog {
 
     /// Whether [`Self::take_due`] may return a key group.
     pub fn has_due(&self) -> bool {
-        !self.due.is_empty() || self.restored_garbage_percent > 0
+        !self.due.is_empty() || self.restored.is_some() || self.is_wasteful(0)
     }
 
-    /// Takes key groups to collect until they have so many bytes. All pages must be loaded.
-    pub fn take_due(&mut self, bytes: usize) -> Vec<u32> {
-        let percent = usize::from(std::mem::take(&mut self.restored_garbage_percent));
-        for index in (0..self.groups.len()).filter(|_| percent > 0) {
-            self.add_garbage(index, (self.groups[index].row_bytes() * percent).div_ceil(100));
+    /// Whether it has too much garbage, even without so many bytes of it.
+    fn is_wasteful(&self, freed_bytes: usize) -> bool {
+        100 * (self.garbage_bytes - freed_bytes)
+            > COLLECTED_PERCENT * self.row_bytes.saturating_sub(freed_bytes)
+    }
+
+    /// The restored checkpoint is loaded, so the shares of its garbage are bytes now. The turns go on with the greatest share.
+    fn count_restored_garbage(&mut self, summary: &RowLogSummary) {
+        let mut percent_max = 0;
+        for (index, group) in (0..self.groups.len()).zip(self.own.clone()) {
+            let percent = summary.garbage_percent(group);
+            let log = &self.groups[index];
+            self.set_garbage(index, log.garbage_bytes + log.row_bytes() * percent / 100);
+            if percent > percent_max {
+                (percent_max, self.next_collected) = (percent, index);
+            }
         }
-        let (mut taken, mut taken_bytes) = (Vec::new(), 0);
+    }
+
+    /// Takes distinct key groups to collect until they have so many bytes. All pages must be loaded.
+    pub fn take_due(&mut self, bytes: usize) -> Vec<u32> {
+        if let Some(summary) = self.restored.take() {
+            self.count_restored_garbage(&summary);
+        }
+        let (mut taken, mut taken_bytes, mut freed_bytes) = (Vec::new(), 0, 0);
         while taken_bytes < bytes
             && let Some(group) = self.due.pop_front()
         {
@@ -312,19 +295,35 @@ impl StateRowLog {
             taken_bytes += log.row_bytes();
             taken.push(group);
         }
+        if !taken.is_empty() {
+            return taken;
+        }
+        for _ in 0..self.groups.len() {
+            if taken_bytes >= bytes || !self.is_wasteful(freed_bytes) {
+                break;
+            }
+            let log = &self.groups[self.next_collected];
+            if 100 * log.garbage_bytes > COMPACTED_PERCENT_MIN * log.row_bytes() {
+                taken_bytes += log.row_bytes();
+                freed_bytes += log.garbage_bytes;
+                taken.push(self.own.start + self.next_collected as u32);
+            }
+            self.next_collected = (self.next_collected + 1) % self.groups.len();
+        }
         taken
     }
 
-    /// Drops the rows of a key group that are not among the `live` ones, if they are many.
-    pub fn collect(&mut self, group: u32, mut live: Vec<RowRef>) -> Result<(), StateError> {
+    /// Drops the rows of a key group that are not among the `live` ones, if they are many. Returns their bytes.
+    pub fn collect(&mut self, group: u32, mut live: Vec<RowRef>) -> Result<usize, StateError> {
         let index = self.index_of(group);
-        let log = &mut self.groups[index];
+        let row_bytes = self.groups[index].row_bytes();
         let live_bytes = |rows: &[RowRef]| rows.iter().map(|row| row.len as usize).sum::<usize>();
-        log.garbage_bytes = log.row_bytes().saturating_sub(live_bytes(&live));
-        if 100 * log.garbage_bytes < COMPACTED_PERCENT_MIN * log.row_bytes() {
-            return Ok(());
+        let garbage_bytes = row_bytes.saturating_sub(live_bytes(&live));
+        if 100 * garbage_bytes <= COMPACTED_PERCENT_MIN * row_bytes {
+            self.set_garbage(index, garbage_bytes);
+            return Ok(0);
         }
-        log.garbage_bytes = 0;
+        self.set_garbage(index, 0);
         self.end_page(index);
         live.sort_unstable_by_key(|row| row.place);
         self.change(index, |layers, spill| {
@@ -340,7 +339,7 @@ impl StateRowLog {
                 }
             }
             layers.replace_all(kept);
-            Ok(())
+            Ok(garbage_bytes)
         })
     }
 
@@ -390,7 +389,7 @@ impl StateRowLog {
     /// It shows a restored checkpoint.
     pub fn restored(&mut self, summary: RowLogSummary) {
         self.skip_to(summary.next_page);
-        self.restored_garbage_percent = summary.garbage_percent;
+        self.restored = Some(summary);
     }
 
     fn end_pages(&mut self) {
@@ -423,19 +422,29 @@ impl StateRowLog {
     /// Its pages as they are now.
     pub fn share(&mut self) -> FrozenRowLog {
         self.end_pages();
-        let logs = || self.groups.iter();
-        let garbage_bytes: usize = logs().map(|log| log.garbage_bytes).sum();
-        let row_bytes: usize = logs().map(GroupLog::row_bytes).sum();
-        let percent = 100 * garbage_bytes / row_bytes.max(1) + usize::from(self.restored_garbage_percent);
+        debug_assert_eq!(
+            self.row_bytes,
+            self.groups.iter().map(GroupLog::row_bytes).sum::<usize>()
+        );
+        let next_page = self
+            .groups
+            .iter()
+            .map(|log| log.open.number())
+            .fold(self.first_page, u64::max);
+        let percent_of = |group: u32| {
+            let restored = self
+                .restored
+                .as_ref()
+                .map(|summary| summary.garbage_percent(group));
+            let released = self
+                .group(group)
+                .map(|log| 100 * log.garbage_bytes / log.row_bytes().max(1));
+            restored.unwrap_or(0) + released.unwrap_or(0)
+        };
         FrozenRowLog {
             first_group: self.own.start,
-            groups: logs().map(|log| log.layers.clone()).collect(),
-            summary: RowLogSummary {
-                next_page: logs()
-                    .map(|log| log.open.number())
-                    .fold(self.first_page, u64::max),
-                garbage_percent: percent.min(100) as u8,
-            },
+            groups: self.groups.iter().map(|log| log.layers.clone()).collect(),
+            summary: RowLogSummary::new(next_page, self.own.clone(), percent_of),
         }
     }
 

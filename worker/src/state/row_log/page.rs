@@ -21,7 +21,7 @@ use std::iter::Peekable;
 use std::ops::Range;
 use std::sync::Arc;
 
-/// A page ends with the row that reaches this size. A lazy restore reads whole pages, and a spilled page takes 32 bytes of memory.
+/// A page ends with the row that reaches this size. A lazy restore reads whole pages, and a spilled one takes 32 bytes of memory.
 pub const PAGE_BYTES: usize = 8 << 10;
 const HEADER_BYTES: usize = CHUNK_MARK.len() + size_of::<u16>();
 const STRETCH_BYTES: usize = 2 * size_of::<u16>();

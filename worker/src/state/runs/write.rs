@@ -1,8 +1,8 @@
 //! Writes a table's capture as runs: a delta of its changes, and new bases for some key groups.
 //!
 //! For each byte that has become obsolete, two bytes of the key groups with the oldest bases are rewritten from live state, and
-//! half a byte for each new one. A checkpoint so writes between one and a half and three times its change. Pages of the row log
-//! earn no rewrite: they add next to nothing to the filters, and their garbage is paid for when it is collected.
+//! half a byte for each new one. A checkpoint so writes between one and a half and three times its change. New pages of the row
+//! log earn no rewrite, since they add next to nothing to the filters. Their rows do when they are collected.
 
 use super::format::RunBuilder;
 use super::listing::{ChangeSize, REWRITE_FACTOR, RunListing, run_of};

@@ -51,7 +51,8 @@ impl RecordStore {
 
     /// Drops the rows of a key group that are not among the `live` ones, if they are many.
     pub fn collect_rows(&mut self, group: u32, live: Vec<RowRef>) -> Result<(), StateError> {
-        self.guarded(|store| store.rows.collect(group, live))?;
+        // They earn the rewrite of other key groups too, which would otherwise keep the runs that have them.
+        self.expired_bytes += self.guarded(|store| store.rows.collect(group, live))? as u64;
         self.spill_pages()
     }
 

@@ -19,11 +19,11 @@ use std::collections::{BTreeMap, BTreeSet};
 pub(super) struct SubplanKey {
     plan: LogicalPlan,
     /// DataFusion compares scans by their names, but a hint or a later `CREATE TABLE` gives a name another meaning.
-    tables: Vec<TableDefinition>,
+    tables: Vec<SharedTableIdentity>,
 }
 
 #[derive(PartialEq, Eq, Hash)]
-struct TableDefinition {
+struct SharedTableIdentity {
     name: String,
     /// The line and the column of its `CREATE TABLE`.
     declared: [u32; 2],
@@ -36,7 +36,7 @@ impl SubplanKey {
         if !is_costly(plan) || is_in_join && plan::downcast::<LogicalJoin>(plan).is_some() {
             return Ok(None);
         }
-        let definition = |table: &CatalogTable| TableDefinition {
+        let definition = |table: &CatalogTable| SharedTableIdentity {
             name: table.name.clone(),
             declared: [table.declared.line, table.declared.column],
             options: table.spec.options.clone(),
