@@ -153,7 +153,8 @@ fn choose_settings(
 ) -> Result<String> {
     let candidates = match systems[at].is_flink() {
         true => flink_settings(query),
-        false => vec![String::new()],
+        // The input is bounded only so that the job ends. Its state is to cost what that of an endless one does.
+        false => vec!["SET 'table.exec.state.keep-after-end' = 'true'; ".to_owned()],
     };
     let mut tried = Vec::new();
     for settings in candidates {
