@@ -35,7 +35,7 @@ impl CircuitBuilder<'_> {
         let both = distinct(0).join_index(&distinct(1), |key, a, b| Some((key.clone(), Tup2(*a, *b))));
         self.output(
             both.join_index(&totals, |key, a, b| Some((key.clone(), Tup2(*a, *b)))),
-            |_, all| all.0.1.3,
+            |_, all| all.0.0.3,
         );
     }
 
