@@ -1,4 +1,9 @@
-//! The rows that a Top-N keeps for one key. Of a wide row it may keep only its order and a reference to the row log.
+//! The rows that a Top-N keeps for one key. Of a wide row it may keep only its order and a reference to the row log. This is
+//! a stored format:
+//!
+//! ```text
+//! row = length (u32)  order  length (u32)  row  |  LOGGED + length (u32)  order  place (trimmed)  length (LEB128)  hash (u32)
+//! ```
 
 use crate::operators::conversions::RowConversion;
 use crate::state::StateError;
@@ -9,12 +14,13 @@ use crate::state::values::changes::{ChangeWriter, Incremental};
 use crate::state::values::inline_bytes::InlineBytes;
 use crate::state::values::logged::StoredItem;
 use crate::state::values::sequenced::{Sequenced, SequencedItem};
+use holdfast_common::short_copy::append;
 use std::ops::Range;
 
 /// The rows of a usual Top-N.
 const PREFETCHED_ROWS: usize = 10;
-/// Is stored in the place of a row's length where a reference follows.
-const LOGGED: u32 = u32::MAX;
+/// The bit in the stored length of an order that a reference follows.
+const LOGGED: u32 = 1 << 31;
 
 /// The rows of one key, the best first.
 #[derive(Clone, Default)]
@@ -59,27 +65,34 @@ impl StoredItem for RankedRow {
 
     #[inline(always)]
     fn encode(&self, out: &mut StateWriter) {
-        out.bytes(self.order());
         match self.row() {
-            StateRow::Inline(row) => out.bytes(row),
+            StateRow::Inline(row) => {
+                out.bytes(self.order());
+                out.bytes(row);
+            }
             StateRow::Logged(row) => {
-                out.u32(LOGGED);
-                out.out.extend_from_slice(&row.to_bytes());
+                out.u32(LOGGED | self.order_len);
+                append(&mut out.out, self.order());
+                out.trimmed(row.place);
+                out.leb128(row.len as usize);
+                out.u32(row.hash);
             }
         }
     }
 
     #[inline(always)]
     fn decode(from: &mut StateReader<'_>) -> Result<Self, StateError> {
-        let order = from.bytes()?;
         let len = from.u32()?;
-        let is_logged = len == LOGGED;
-        let mut row = Self::new(
-            order,
-            from.take(if is_logged { RowRef::BYTES } else { len as usize })?,
-        );
-        row.is_logged = is_logged;
-        Ok(row)
+        let order = from.take((len & !LOGGED) as usize)?;
+        if len & LOGGED == 0 {
+            return Ok(Self::new(order, from.bytes()?));
+        }
+        let row = RowRef {
+            place: from.trimmed()?,
+            len: from.leb128()? as u32,
+            hash: from.u32()?,
+        };
+        Ok(Self::logged(order, row))
     }
 }
 
@@ -107,10 +120,16 @@ impl RankedRow {
         }
     }
 
+    #[inline(always)]
+    fn logged(order: &[u8], row: RowRef) -> Self {
+        let mut new = Self::new(order, &row.to_bytes());
+        new.is_logged = true;
+        new
+    }
+
     fn log(&mut self, log: &mut GroupRows<'_>) {
         if let StateRow::Logged(row) = log.keep(self.row()) {
-            *self = Self::new(self.order(), &row.to_bytes());
-            self.is_logged = true;
+            *self = Self::logged(self.order(), row);
         }
     }
 }
@@ -221,5 +240,28 @@ impl Incremental for RankState {
         self.due_ms = from.time()?;
         self.is_done = from.u8()? != 0;
         self.rows.apply_changes(from)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    #![allow(clippy::unwrap_used)]
+    use super::*;
+
+    #[test]
+    fn the_stored_bytes_of_a_reference_are_those_of_the_format() {
+        let row = RowRef {
+            place: 0x0003_0164,
+            len: 200,
+            hash: 7,
+        };
+        let mut out = StateWriter::default();
+        RankedRow::logged(b"ab", row).encode(&mut out);
+        assert_eq!(out.out, b"\x02\0\0\x80ab\x03\x64\x01\x03\xc8\x01\x07\0\0\0");
+        let decoded = RankedRow::decode(&mut StateReader::new(&out.out)).unwrap();
+        assert_eq!(
+            (decoded.order(), decoded.row()),
+            (&b"ab"[..], StateRow::Logged(row))
+        );
     }
 }

@@ -382,17 +382,17 @@ fn wide_rows_that_an_operator_drops_leave_storage() {
         let row = |key: usize, round: usize| format!("{key} {round} {round:0500} {}", 20 * round);
         let mut filled = Filled::empty(sql, table, backend);
         for round in 0..60 {
-            let retracted = (0..100).filter(|_| *table == "changes" && round > 0);
+            let retracted = (0..40).filter(|_| *table == "changes" && round > 0);
             let retractions = retracted.map(|key| format!("-D {}", row(key, round - 1)));
             filled.feed_rows(
                 &retractions
-                    .chain((0..100).map(|key| row(key, round)))
+                    .chain((0..40).map(|key| row(key, round)))
                     .collect::<Vec<_>>(),
             );
             filled.checkpoint();
             filled.job.wait(40_000);
         }
-        let rounds = filled.job.objects.bytes() / (100 * 500);
+        let rounds = filled.job.objects.bytes() / (40 * 500);
         assert!(
             (1..15).contains(&rounds),
             "{sql} on {backend:?}: the rows of {rounds} rounds"

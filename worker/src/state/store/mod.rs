@@ -61,7 +61,7 @@ pub struct FrozenStore {
     pub memory_bytes_max: Option<usize>,
     /// The restored checkpoint, while it is being loaded.
     pub stored: Option<Arc<RunSet>>,
-    /// Bytes of the records that have expired since the last capture, and of the logged rows that were dropped.
+    /// Bytes of the records that have expired since the last capture, and a share of the logged rows that were dropped.
     pub expired_bytes: u64,
     /// Bytes of the changes since the last complete checkpoint, pages included. A key that changed several times may count
     /// several times.

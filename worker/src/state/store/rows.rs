@@ -51,8 +51,10 @@ impl RecordStore {
 
     /// Drops the rows of a key group that are not among the `live` ones, if they are many.
     pub fn collect_rows(&mut self, group: u32, live: Vec<RowRef>) -> Result<(), StateError> {
-        // They earn the rewrite of other key groups too, which would otherwise keep the runs that have them.
-        self.expired_bytes += self.guarded(|store| store.rows.collect(group, live))? as u64;
+        let dropped_bytes = self.guarded(|store| store.rows.collect(group, live))?;
+        // Other key groups would otherwise keep the runs of a log that shrinks. Half suffices, since the changes of the values
+        // that had these rows have earned rewrites too.
+        self.expired_bytes += dropped_bytes as u64 / 2;
         self.spill_pages()
     }
 
