@@ -48,7 +48,8 @@ fn group_aggregate() {
 
 #[test]
 fn group_aggregate_with_shared_sets() {
-    let calls = "COUNT(DISTINCT v), SUM(DISTINCT v) FILTER (WHERE k > 20), COUNT(DISTINCT s) FILTER (WHERE v < 3),
+    let calls =
+        "COUNT(DISTINCT v), SUM(DISTINCT v) FILTER (WHERE k > 20), COUNT(DISTINCT s) FILTER (WHERE v < 3),
                  CARDINALITY(ARRAY_AGG(DISTINCT s)), MAX(v * 1.5), MIN(v * 1e0)";
     for table in ["events", "changes"] {
         let sql = format!("SELECT MOD(k, 7), {calls} FROM {table} GROUP BY MOD(k, 7)");
