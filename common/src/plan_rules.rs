@@ -310,21 +310,21 @@ mod tests {
         assert_eq!(
             missing(&[("level", "3")]),
             "join-rewrites rounded-keys filtered-versions local-placement collected-lookups bounded-subqueries \
-             view-guards updating-view-guards append-only-sinks bounded-ranks shared-views shared-arguments"
+             view-guards updating-view-guards append-only-sinks bounded-ranks shared-views shared-arguments batch-plans"
         );
         assert_eq!(
             missing(&[("level", "4")]),
             "collected-lookups bounded-subqueries view-guards updating-view-guards append-only-sinks bounded-ranks shared-views \
-             shared-arguments"
+             shared-arguments batch-plans"
         );
         assert_eq!(
             missing(&[("level", "5")]),
-            "updating-view-guards append-only-sinks bounded-ranks shared-views shared-arguments"
+            "updating-view-guards append-only-sinks bounded-ranks shared-views shared-arguments batch-plans"
         );
         assert_eq!(
             missing(&[("level", "5"), ("rewrites-joins", "false")]),
             "join-rewrites collected-lookups bounded-subqueries view-guards updating-view-guards append-only-sinks \
-             bounded-ranks shared-views shared-arguments"
+             bounded-ranks shared-views shared-arguments batch-plans"
         );
         assert_eq!(PlanRules::of_new_job(FEATURE_LEVEL), PlanRules::ALL);
     }
