@@ -364,8 +364,8 @@ impl TaskEngine {
         });
     }
 
-    /// Injects a barrier into the attempt's sources, and into tasks whose inputs have all ended. See [`Mail::OmitState`] for
-    /// `omits_state`.
+    /// Injects a barrier into the attempt's sources, and into tasks whose inputs have all ended. With `omits_state` it is
+    /// the job's last checkpoint, and needs no keyed state.
     pub fn trigger(&self, job: JobId, attempt: AttemptId, checkpoint: CheckpointId, omits_state: bool) {
         self.inner.with(job, attempt, |a| {
             a.checkpoint_seen = a.checkpoint_seen.max(checkpoint);
