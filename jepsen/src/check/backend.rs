@@ -7,7 +7,7 @@ use crate::plan::StateBackend;
 use serde_json::Value;
 
 /// A workload's note: the backend that it `asked` for, whether a worker had RocksDB `databases`, and whether the
-/// workload's own rows were `found` in their table files.
+/// workload's own rows were `found` in their files.
 pub(crate) const BACKEND: &str = "backend";
 
 /// The checker.

@@ -1,4 +1,5 @@
-//! Looks for a workload's state in the files that RocksDB writes on the workers' disks. They are not compressed.
+//! Looks for a workload's state in the files that RocksDB writes on the workers' disks. They are not compressed. Wide
+//! rows of joins and Top-Ns are in the row log's file beside the database, which has only references to them.
 
 use crate::history::Event;
 use std::collections::BTreeSet;
@@ -29,6 +30,16 @@ fn is_database(path: &Path) -> bool {
     name.to_string_lossy().starts_with(DATABASE_PREFIX)
 }
 
+/// The files without a name that a process has open in a database's directory.
+fn unlinked_files(database: &Path) -> impl Iterator<Item = PathBuf> {
+    let name = database.file_name();
+    let is_there = move |target: PathBuf| {
+        target.parent().and_then(Path::file_name) == name && target.to_string_lossy().ends_with(" (deleted)")
+    };
+    let descriptors = entries("/proc").flat_map(|process| entries(process.join("fd")));
+    descriptors.filter(move |descriptor| descriptor.read_link().is_ok_and(is_there))
+}
+
 impl Probe {
     pub(super) fn new(marker: String) -> Self {
         Self {
@@ -51,7 +62,13 @@ impl Probe {
             .filter(|dir| is_database(dir))
         {
             self.has_databases = true;
-            for file in entries(database).filter(|file| file.extension().is_some_and(|e| e == "sst")) {
+            let is_table = |file: &PathBuf| file.extension().is_some_and(|e| e == "sst");
+            let mut files: Vec<PathBuf> = entries(&database).filter(is_table).collect();
+            // Logged rows count only if their references have reached a table file.
+            if !files.is_empty() {
+                files.extend(unlinked_files(&database));
+            }
+            for file in files {
                 let size = file.metadata().map_or(0, |metadata| metadata.len());
                 if !self.has_marker && self.searched.insert((file.clone(), size)) {
                     let bytes = std::fs::read(file).unwrap_or_default();
@@ -90,5 +107,25 @@ mod tests {
         assert_eq!(look(), (true, false));
         std::fs::write(database.join("000009.sst"), b"\xffjoin~1").unwrap();
         assert_eq!(look(), (true, true));
+    }
+
+    #[test]
+    #[cfg(target_os = "linux")]
+    fn logged_rows_count_beside_a_table_file() {
+        let worker = tempfile::tempdir().unwrap();
+        let finds = || {
+            let mut probe = Probe::new("join~".to_owned());
+            probe.look(&[worker.path().to_owned()]);
+            probe.has_marker
+        };
+        let database = worker.path().join("holdfast-rocksdb-8-0");
+        std::fs::create_dir(&database).unwrap();
+        let pages = database.join("spilled");
+        std::fs::write(&pages, "join~").unwrap();
+        let _open = std::fs::File::open(&pages).unwrap();
+        std::fs::remove_file(&pages).unwrap();
+        assert!(!finds());
+        std::fs::write(database.join("000008.sst"), "references").unwrap();
+        assert!(finds());
     }
 }
