@@ -161,6 +161,40 @@ fn state_does_not_expire_while_its_job_is_down() {
 }
 
 #[test]
+fn the_first_row_in_time_outlives_the_ttl_until_the_watermark_reaches_it() {
+    let query = "SET 'table.exec.state.ttl' = '10 s';
+        CREATE VIEW first_rows AS SELECT * FROM t QUALIFY ROW_NUMBER() OVER (PARTITION BY k ORDER BY ts) = 1;
+        SELECT k, v FROM first_rows";
+    let table =
+        "CREATE TABLE t (k INT, v INT, ts TIMESTAMP(3), WATERMARK FOR ts AS ts - INTERVAL '100' SECOND)
+        ROWS('', 'fed' = 'append');";
+    for (seed, backend) in (0..6).zip(BACKENDS.iter().cycle()) {
+        let mut job = TestHarness::new(&format!("{table}{query}"), seed);
+        let after = |job: &mut TestHarness, seconds: u64, rows: &str| {
+            job.rest().unwrap();
+            job.wait(1000 * seconds);
+            job.rest().unwrap();
+            job.tables.feed("t", rows);
+            job.rest().unwrap();
+            job.tables.take_written().join(", ")
+        };
+        job.start(1, *backend).unwrap();
+        assert_eq!(after(&mut job, 0, "1 5 10"), "");
+        assert_eq!(after(&mut job, 60, "1 6 20"), "");
+        job.checkpoint().unwrap();
+        job.start(1, *backend).unwrap();
+        assert_eq!(after(&mut job, 60, "2 0 200"), "+I 1 5", "seed {seed}");
+        // The TTL counts from the output of the row.
+        assert_eq!(after(&mut job, 6, "1 7 210"), "");
+        assert_eq!(
+            after(&mut job, 6, "1 8 220, 3 0 400"),
+            "+I 2 0, +I 1 8",
+            "seed {seed}"
+        );
+    }
+}
+
+#[test]
 fn a_mini_batch_ends_by_size_by_time_and_at_a_barrier() {
     let mut sums = Example::of(
         "SET 'table.exec.mini-batch.enabled' = 'true'; SET 'table.exec.mini-batch.allow-latency' = '5 s';

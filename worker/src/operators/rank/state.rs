@@ -154,6 +154,7 @@ impl RankState {
 }
 
 impl StateValue for RankState {
+    const MAY_OUTLIVE_TTL: bool = true;
     const LOGS_ROWS: bool = true;
 
     fn log_rows(&mut self, log: &mut GroupRows<'_>) {
@@ -194,6 +195,10 @@ impl StateValue for RankState {
 
     fn due_ms(&self) -> Option<i64> {
         self.due_ms
+    }
+
+    fn outlives_ttl(&self) -> bool {
+        self.due_ms.is_some()
     }
 
     fn prefetch(&self) {

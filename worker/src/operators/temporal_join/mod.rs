@@ -54,7 +54,8 @@ pub struct TemporalJoin {
     failed_rows: Option<FailedRows>,
 }
 
-/// The clock by which keys expire. It stops while event time is stalled, or the rows that wait would expire with their keys.
+/// The clock by which keys expire. It stops while event time is stalled, so that the rows which are yet to come find their
+/// versions.
 #[derive(Default)]
 struct TtlClock {
     now_ms: u64,

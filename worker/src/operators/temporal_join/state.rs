@@ -188,6 +188,8 @@ impl KeyHistory {
 }
 
 impl StateValue for KeyHistory {
+    const MAY_OUTLIVE_TTL: bool = true;
+
     fn is_empty(&self) -> bool {
         self.waiting.is_empty() && self.versions.is_empty()
     }
@@ -199,6 +201,10 @@ impl StateValue for KeyHistory {
     fn due_ms(&self) -> Option<i64> {
         let first_row_ms = self.waiting.get(0).map(|row| row.time_ms);
         first_row_ms.into_iter().chain(self.first_version_ends_ms()).min()
+    }
+
+    fn outlives_ttl(&self) -> bool {
+        !self.waiting.is_empty()
     }
 
     fn encode(&self, out: &mut StateWriter) {

@@ -67,6 +67,18 @@ fn versions_expire_by_the_ttl_but_rows_that_wait_for_a_stalled_watermark_do_not(
 }
 
 #[test]
+fn a_row_outlives_the_ttl_while_the_watermark_approaches_it() {
+    let mut join = RunningJoin::start("SET 'table.exec.state.ttl' = '10 s';", "append", "LEFT");
+    join.feed("rates", "+U 1 7 0");
+    assert_eq!(join.feed("orders", "1 100 50"), "");
+    for second in 1..10 {
+        join.wait(4);
+        assert_eq!(join.feed("rates", &format!("+U 9 0 {second}")), "");
+    }
+    assert_eq!(join.feed("rates", "+U 9 0 100"), "+I 100 7");
+}
+
+#[test]
 fn more_due_rows_than_a_batch_all_get_their_versions() {
     let mut join = RunningJoin::start("", "append", "INNER");
     let orders: Vec<String> = (0..10_000).map(|second| format!("1 {second} {second}")).collect();
