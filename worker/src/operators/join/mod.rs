@@ -18,9 +18,11 @@
 //! | `pairs` | how it finds its pairs, and what they emit |
 //! | `existence` | the same for semi and anti joins that only ask whether the other side has a row |
 //! | `ended` | the rows that need not be stored after the end of an input |
+//! | `expiry` | the sweep of a side whose TTL is shorter than the other's |
 
 mod ended;
 mod existence;
+mod expiry;
 mod factory;
 mod pairs;
 mod probe;
@@ -78,6 +80,7 @@ pub struct Join {
     unknown: UnknownRetractions,
     failed_rows: Option<FailedRows>,
     ends: ended::JoinEnds,
+    sweep: Option<expiry::TtlSweep>,
 }
 
 /// Which rows of one side are emitted without a row of the other side.
@@ -117,7 +120,7 @@ impl Join {
         spec.condition = spec
             .condition
             .map(|expr| expr.with_runtime_context(runtime).unwrap_or(expr));
-        // Single rows expire when their key is met. A key goes as a whole once the rows of both sides have.
+        // Single rows expire when their key is met or swept. A key goes as a whole once the rows of both sides have.
         let ttls = spec.sides.each_ref().map(|side| side.ttl_ms);
         let expires = spec.time.is_none() && ttls.iter().any(Option::is_some);
         let ttl_ms = ttls
@@ -131,6 +134,7 @@ impl Join {
         ];
         let convert = move |rows: &mut KeyRows, version| rows.convert(&conversions, version);
         Ok(Self {
+            sweep: expiry::TtlSweep::of(&spec, backend),
             spec,
             schema,
             pair_schema: Arc::new(Schema::new(fields.collect::<Vec<_>>())),
@@ -294,6 +298,9 @@ impl Operator for Join {
         if rows.is_empty() {
             return Ok(());
         }
+        if let Some(sweep) = &mut self.sweep {
+            sweep.on_rows(side, rows.len());
+        }
         let mut slots = Vec::with_capacity(rows.len());
         // Else the search for pairs loads the keys as it goes. Rows must not expire then, since it holds their offsets.
         if self.tests_existence() || self.table.expires() || self.formerly_expired_ms != [i64::MIN; 2] {
@@ -322,7 +329,7 @@ impl Operator for Join {
                 .map(|due_ms| due_ms.saturating_sub(self.time_ms));
             return Ok(left_ms.map(|left_ms| Duration::from_millis(left_ms.max(1) as u64)));
         }
-        Ok(None)
+        Ok(self.sweep_expired()?)
     }
 
     fn has_more(&self) -> bool {

@@ -1,7 +1,8 @@
 //! A join reads no more rows under a hot key than its input and its output explain. The tests count reads, not time.
+#![allow(clippy::unwrap_used)]
 
 use super::rows::tests::READS;
-use crate::testing::Example;
+use crate::testing::{Example, TestBackend, TestHarness};
 
 const ROWS: usize = 3000;
 
@@ -142,5 +143,53 @@ fn a_subquery_with_a_time_condition_forgets_its_rows() {
         job.restore_after(0);
         assert_eq!(emitted, if test == "EXISTS" { 1 } else { 1998 });
         assert!(job.stored().len() < 10_000, "{} bytes", job.stored().len());
+    }
+}
+
+/// A join whose left rows have this TTL, and whose right ones stay.
+fn with_left_ttl(seconds: u32) -> String {
+    format!(
+        "CREATE TABLE l (k INT, v INT) ROWS('', 'fed' = 'append');
+         CREATE TABLE r (k INT, v INT) ROWS('', 'fed' = 'append');
+         SELECT /*+ STATE_TTL('l' = '{seconds} s', 'r' = '0 s') */ l.v, r.v FROM l JOIN r ON l.k = r.k"
+    )
+}
+
+/// The rows are written with the hint's first TTL, and the job goes on with one of 8 s. A key's next row would read the expired
+/// rows that it still has.
+#[test]
+fn the_shorter_ttl_frees_the_rows_of_idle_keys() {
+    const KEYS: usize = 10;
+    let backends = [TestBackend::Named("hashmap"), TestBackend::Spilling(0)];
+    for (seed, first_ttl) in (0..12).zip([8, 0, 1000, 8].into_iter().cycle()) {
+        let backend = backends[seed as usize / 6];
+        let mut job = TestHarness::new(&with_left_ttl(first_ttl), seed);
+        let feed = |job: &mut TestHarness, table: &str, rows: &str| {
+            job.tables.feed(table, rows);
+            job.rest().unwrap();
+            job.tables.take_written().join(", ")
+        };
+        let wait = |job: &mut TestHarness, seconds: u64| {
+            job.rest().unwrap();
+            job.wait(1000 * seconds);
+            // The sweep takes a step each time that its task is polled.
+            for _ in 0..200 {
+                job.rest().unwrap();
+            }
+        };
+        job.start(1, backend).unwrap();
+        feed(&mut job, "l", &rows(0..ROWS, |v| format!("{} {v}", v % KEYS)));
+        assert_eq!(count(&feed(&mut job, "r", "0 7")), ROWS / KEYS);
+        job.checkpoint().unwrap();
+        job.update(&with_left_ttl(8), false).unwrap();
+        job.start(1, backend).unwrap();
+        wait(&mut job, 7);
+        assert_eq!(count(&feed(&mut job, "r", "1 8")), ROWS / KEYS, "seed {seed}");
+        wait(&mut job, 5);
+        READS.set(0);
+        let partners = rows(0..KEYS, |k| format!("{k} 9"));
+        assert_eq!(feed(&mut job, "r", &partners), "", "seed {seed}");
+        assert!(READS.get() < ROWS / KEYS, "{} reads, seed {seed}", READS.get());
+        assert_eq!(feed(&mut job, "l", "0 1"), "+I 1 7, +I 1 9", "seed {seed}");
     }
 }

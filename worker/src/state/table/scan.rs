@@ -1,8 +1,9 @@
 //! All values of a table as they are at one moment, read one key group after the other.
 
-use super::StateValue;
 use super::chunks::{FetchedChunks, ValueHead};
 use super::pieces::SplitValue;
+use super::{StateTable, StateValue};
+use crate::keys::canonical::KeyBatch;
 use crate::state::StateError;
 use crate::state::bytes::StateReader;
 use crate::state::capture::TableCapture;
@@ -10,6 +11,7 @@ use crate::state::layouts::{self, Layouts};
 use crate::state::row_log::RowRef;
 use crate::state::row_log::page::{LogPage, find_page, missing_row};
 use crate::state::store::record::{self, CHUNK_MARK, HEAD_MARK, RecordIter};
+use holdfast_common::limits::BATCH_ROWS;
 use std::collections::VecDeque;
 
 /// An iterator over a table's values. It shares the table's segments, and keeps one key group's records.
@@ -192,5 +194,32 @@ impl TableScan {
             version,
             has_head: stored.starts_with(&HEAD_MARK),
         }))
+    }
+}
+
+impl<V: StateValue> StateTable<V> {
+    /// The keys of one key group whose stored values `is_wanted` accepts, in batches. It gets each value as it was last written,
+    /// with the version of its layout and without its logged rows.
+    ///
+    /// # Errors
+    /// If the backend fails.
+    pub fn find_stored(
+        &mut self,
+        group: u32,
+        mut is_wanted: impl FnMut(&V, usize) -> bool,
+    ) -> Result<Vec<KeyBatch>, StateError> {
+        let records = self.encoded.store.share_records()?;
+        let mut scan = TableScan::new(self.encoded.capture_of(records)).of_groups(vec![group]);
+        let (mut batches, mut keys) = (Vec::new(), KeyBatch::default());
+        while let Some(stored) = scan.decode_next::<V>()? {
+            if is_wanted(&stored.value, usize::from(stored.version)) {
+                keys.push(scan.key_at(stored.offset));
+            }
+            if keys.hashes.len() == BATCH_ROWS {
+                batches.push(std::mem::take(&mut keys));
+            }
+        }
+        batches.extend((!keys.hashes.is_empty()).then_some(keys));
+        Ok(batches)
     }
 }
