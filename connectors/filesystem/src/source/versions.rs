@@ -1,4 +1,5 @@
-//! Finds the files that would repeat another file's rows: its backups, and its next version (docs/internals/file-rules.md).
+//! Finds the files that would repeat another file's rows: its backups, and its next version
+//! (docs/internals/filesystem-connector.md).
 
 use super::file::{FileStat, SourcePath};
 use super::fingerprint::first_rows;
