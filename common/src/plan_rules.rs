@@ -136,6 +136,8 @@ plan_rules! {
     BatchPlans, batch_plans, "batch-plans", since 6:
         "a batch job emits each group once, filters rows before its joins, and reads a Parquet table again for a join with \
         itself";
+    EmptySubqueries, empty_subqueries, "empty-subqueries", since 6:
+        "an uncorrelated scalar subquery that aggregates no rows has its value, such as a `COUNT` of 0";
 }
 
 impl PlanRule {
@@ -310,21 +312,23 @@ mod tests {
         assert_eq!(
             missing(&[("level", "3")]),
             "join-rewrites rounded-keys filtered-versions local-placement collected-lookups bounded-subqueries \
-             view-guards updating-view-guards append-only-sinks bounded-ranks shared-views shared-arguments batch-plans"
+             view-guards updating-view-guards append-only-sinks bounded-ranks shared-views shared-arguments batch-plans \
+             empty-subqueries"
         );
         assert_eq!(
             missing(&[("level", "4")]),
             "collected-lookups bounded-subqueries view-guards updating-view-guards append-only-sinks bounded-ranks shared-views \
-             shared-arguments batch-plans"
+             shared-arguments batch-plans empty-subqueries"
         );
         assert_eq!(
             missing(&[("level", "5")]),
-            "updating-view-guards append-only-sinks bounded-ranks shared-views shared-arguments batch-plans"
+            "updating-view-guards append-only-sinks bounded-ranks shared-views shared-arguments batch-plans \
+             empty-subqueries"
         );
         assert_eq!(
             missing(&[("level", "5"), ("rewrites-joins", "false")]),
             "join-rewrites collected-lookups bounded-subqueries view-guards updating-view-guards append-only-sinks \
-             bounded-ranks shared-views shared-arguments batch-plans"
+             bounded-ranks shared-views shared-arguments batch-plans empty-subqueries"
         );
         assert_eq!(PlanRules::of_new_job(FEATURE_LEVEL), PlanRules::ALL);
     }

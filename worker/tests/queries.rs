@@ -195,6 +195,16 @@ fn the_first_row_in_time_outlives_the_ttl_until_the_watermark_reaches_it() {
 }
 
 #[test]
+fn a_scalar_count_is_zero_before_its_first_row_and_after_its_last() {
+    let mut counts = Example::of("SELECT v, (SELECT COUNT(*) FROM b WHERE v > 0) FROM a");
+    assert_eq!(counts.rows("+I 1 5"), "+I 5 0");
+    assert_eq!(counts.right("+I 1 -1"), "");
+    assert_eq!(counts.right("+I 1 7"), "-D 5 0, +I 5 1");
+    assert_eq!(counts.restore_after(0), "");
+    assert_eq!(counts.right("-D 1 7"), "-D 5 1, +I 5 0");
+}
+
+#[test]
 fn a_mini_batch_ends_by_size_by_time_and_at_a_barrier() {
     let mut sums = Example::of(
         "SET 'table.exec.mini-batch.enabled' = 'true'; SET 'table.exec.mini-batch.allow-latency' = '5 s';

@@ -3,8 +3,8 @@
 use super::arguments::once;
 use super::expr::ExprScope;
 use super::{
-    Typed, aggregate_call, current_watermark, group_window, introspection, match_recognize, over, raw, udf,
-    user_function,
+    Typed, aggregate_call, current_watermark, empty_aggregate, group_window, introspection, match_recognize,
+    over, raw, udf, user_function,
 };
 use crate::catalog::{ClassFunction, DeclaredFunction};
 use crate::error::{PlanError, Pos, Result};
@@ -103,7 +103,12 @@ fn yields_to_built_in(function: &ClassFunction, name: &str, scope: &ExprScope<'_
 /// Binds a call of a scalar function whose arguments are bound.
 pub(crate) fn by_name(scope: &ExprScope<'_>, name: &str, args: Vec<Typed>) -> Result<Typed> {
     let call = lookup(name, scope).ok_or_else(|| registry::unknown(name, scope.pos))?;
-    let args = args.into_iter().map(interval::valued).collect();
+    let mut args: Vec<Typed> = args.into_iter().map(interval::valued).collect();
+    if name == "MOD"
+        && let Some(divisor) = args.pop()
+    {
+        args.push(empty_aggregate::divisor(scope, divisor)?);
+    }
     let value = match call.definition.body {
         FunctionBody::Kernel(function) => function.bind(&FunctionCall { args, ..call }),
         FunctionBody::Generic(bind) => once(args, call.pos, call.rules, |args| {

@@ -56,16 +56,18 @@ pub(super) fn decorrelate(
         .take(plan.schema().fields().len() - pulled.compared().len());
     let outputs =
         outputs.map(|(table, field)| Typed::new(Expr::from((table, field)), field.data_type().clone(), pos));
-    // Columns of queries further out are decorrelated with those queries.
-    let inside = |condition| {
-        replaced(condition, |column| {
-            outer.schema().has_column(column).then(|| column.clone())
-        })
-    };
+    let inside = |condition| within(outer, condition);
     Ok(Decorrelated {
         outputs: outputs.collect(),
         conditions: pulled.conditions.into_iter().map(inside).collect(),
         plan,
+    })
+}
+
+/// An expression of a subquery as a part of the query over `outer`. Columns of queries further out are decorrelated with those.
+pub(super) fn within(outer: &LogicalPlan, expr: Expr) -> Expr {
+    replaced(expr, |column| {
+        outer.schema().has_column(column).then(|| column.clone())
     })
 }
 

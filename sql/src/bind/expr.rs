@@ -1,7 +1,7 @@
 //! Binds expressions: dispatches names, operators, literals and calls to their files.
 
 use super::subquery::{self, SelectContext};
-use super::{Typed, arguments, call, column, literal, operator, raw, size};
+use super::{Typed, arguments, call, column, empty_aggregate, literal, operator, raw, size};
 use crate::catalog::Catalog;
 use crate::columns::ColumnResolver;
 use crate::error::{PlanError, Pos, Result};
@@ -398,7 +398,10 @@ impl<'a> ExprScope<'a> {
 
     fn binary(&self, left: &ast::Expr, op: &BinaryOperator, right: &ast::Expr) -> Result<Typed> {
         let pos = self.pos;
-        let (a, b) = (self.bind(left)?, self.bind(right)?);
+        let (a, mut b) = (self.bind(left)?, self.bind(right)?);
+        if matches!(op, BinaryOperator::Divide | BinaryOperator::Modulo) {
+            b = empty_aggregate::divisor(self, b)?;
+        }
         match op {
             BinaryOperator::Eq => typing::compare(a, Operator::Eq, b, pos, self.rules()),
             BinaryOperator::NotEq => typing::compare(a, Operator::NotEq, b, pos, self.rules()),

@@ -8,6 +8,7 @@ pub(crate) mod call;
 mod column;
 mod correlation;
 pub(crate) mod current_watermark;
+mod empty_aggregate;
 mod existence;
 pub(crate) mod expr;
 mod from;

@@ -9,7 +9,7 @@ use super::match_recognize::PatternScope;
 use super::over::OverCall;
 use super::query::Binder;
 use super::row_membership::{self, ComparedColumn};
-use super::{Typed, existence, from, operator};
+use super::{Typed, empty_aggregate, existence, from, operator};
 use crate::columns::ColumnResolver;
 use crate::error::{self, PlanError, Pos, Result};
 use crate::parse::position::Locate;
@@ -18,7 +18,7 @@ use crate::plan::nodes::join::JoinOptions;
 use crate::plan::predicates::{self, conjuncts, is_non_deterministic};
 use crate::plan::{self, pushdown};
 use arrow::datatypes::DataType;
-use datafusion_common::ScalarValue;
+use datafusion_common::{Column, ScalarValue};
 use datafusion_expr::utils::disjunction;
 use datafusion_expr::{Expr, LogicalPlan, Operator, lit};
 use holdfast_common::plan_rules::PlanRules;
@@ -27,7 +27,8 @@ use holdfast_functions::aggregate::{AggregateInput, function_of};
 use holdfast_functions::internal;
 use holdfast_functions::typing;
 use sqlparser::ast::{self, BinaryOperator, NamedWindowDefinition, UnaryOperator};
-use std::cell::RefCell;
+use std::cell::{OnceCell, RefCell};
+use std::collections::HashSet;
 use std::sync::Arc;
 
 /// What the expressions of one SELECT ask of its plan. Each has got a column that the plan does not have yet.
@@ -45,6 +46,8 @@ pub(crate) struct SelectContext<'a> {
     pub(super) grouped_calls: RefCell<Vec<Expr>>,
     /// The SELECT list, which QUALIFY and ORDER BY may name.
     pub(super) selected: RefCell<Vec<(String, Typed)>>,
+    /// The columns of `plan` that [`empty_aggregate::divisor`] guards, once it has asked.
+    pub(super) subquery_dependents: OnceCell<HashSet<Column>>,
 }
 
 /// A subquery with at most one row for each outer row.
@@ -71,6 +74,7 @@ impl<'a> SelectContext<'a> {
             over_calls: RefCell::default(),
             grouped_calls: RefCell::default(),
             selected: RefCell::default(),
+            subquery_dependents: OnceCell::new(),
         }
     }
 
@@ -103,7 +107,7 @@ impl<'a> SelectContext<'a> {
     }
 
     /// Records the join with a subquery, and returns the columns that it selects.
-    fn join(&self, scope: &ExprScope<'_>, decorrelated: Decorrelated) -> Result<Vec<Typed>> {
+    pub(super) fn join(&self, scope: &ExprScope<'_>, decorrelated: Decorrelated) -> Result<Vec<Typed>> {
         let pos = scope.pos;
         let conditions = decorrelated.conditions.into_iter().map(|c| truth(c, pos));
         self.joins.borrow_mut().push(SubqueryJoin {
@@ -474,6 +478,9 @@ fn scalar(scope: &ExprScope<'_>, pending: &SelectContext<'_>, query: &ast::Query
         );
         return Err(PlanError::new(pos, text));
     };
+    if let Some(value) = empty_aggregate::scalar(scope, pending, &plan, column)? {
+        return Ok(value);
+    }
     let mut value_for_empty_input = value_for_empty_input(&plan);
     if !plan::has_at_most_one_row(&plan) {
         let value = AggregateInput::all(pos, scope.rules())
@@ -489,7 +496,7 @@ fn scalar(scope: &ExprScope<'_>, pending: &SelectContext<'_>, query: &ast::Query
         value_for_empty_input = Some(ScalarValue::Null);
     }
     let decorrelated = pending.decorrelate(plan, value_for_empty_input.is_some(), pos)?;
-    // As in Flink, a count of no rows has no value at all unless it is one for each outer row.
+    // An uncorrelated count comes here only without the rule `empty-subqueries`. The job's state then has NULL for it.
     let is_correlated = !decorrelated.conditions.is_empty();
     let value = pending.join(scope, decorrelated)?.remove(0);
     match value_for_empty_input {
