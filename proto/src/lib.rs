@@ -1,9 +1,11 @@
 //! The protobuf messages that are sent between processes or stored on disk. `proto/generate` generates them from
 //! `proto/proto/*.proto`. The result is committed, so that a build needs no protobuf compiler.
 //!
-//! Beside the message types, this crate only merges split entries. Receivers interpret and validate messages.
+//! Beside the message types, this crate only merges split entries and adds row totals. Receivers interpret and validate
+//! messages.
 #![allow(clippy::doc_markdown, clippy::large_enum_variant)]
 
+mod row_totals;
 mod split_entries;
 
 /// Between coordinators and workers.

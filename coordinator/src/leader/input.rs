@@ -14,7 +14,7 @@ use holdfast_proto::control::coordinator_message::Body;
 use holdfast_proto::control::{
     LocalState, MemoryReport, TaskReport, TaskStatus, TransactionLoss, WorkerHealth,
 };
-use holdfast_proto::snapshot::{KeyedObject, Manifest, ObjectRef, SinkCommittables};
+use holdfast_proto::snapshot::{KeyedObject, Manifest, ObjectRef, RowTotals, SinkCommittables};
 use holdfast_storage::StorageError;
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -293,6 +293,8 @@ pub struct TaskAck {
     pub state_bytes: u64,
     /// Its sink holds changes until the checkpoint is complete.
     pub holds_changes: bool,
+    /// Its share of the job's rows.
+    pub row_totals: Option<RowTotals>,
     /// The earliest deadline of its committables, counted from the trigger.
     pub commit_within_ms: Option<u64>,
 }

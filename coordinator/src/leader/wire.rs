@@ -147,6 +147,7 @@ pub fn message(message: WorkerMessage) -> Result<FromWorker, WorkerMessageError>
                 committables: m.committables,
                 state_bytes: m.state_bytes,
                 holds_changes: m.holds_changes,
+                row_totals: m.row_totals,
                 commit_within_ms: m.commit_within_ms,
             },
         },

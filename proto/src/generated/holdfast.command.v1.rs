@@ -1406,6 +1406,11 @@ pub struct Failover {
     pub checkpoint_before_ms: ::core::option::Option<u64>,
     #[prost(uint64, optional, tag = "21")]
     pub checkpoint_after_ms: ::core::option::Option<u64>,
+    /// Of a lost worker: when it had registered, and whether it was stopped on purpose. Absent up to release 0.5.0.
+    #[prost(uint64, optional, tag = "22")]
+    pub worker_registered_ms: ::core::option::Option<u64>,
+    #[prost(bool, tag = "23")]
+    pub was_stopped: bool,
 }
 /// What a leader change has meant to a job that was running.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]

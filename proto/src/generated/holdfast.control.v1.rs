@@ -325,6 +325,9 @@ pub struct TaskReport {
     /// Of a sink: the changes that wait for a checkpoint to complete. A source that waits before a failed record counts that.
     #[prost(uint64, tag = "100")]
     pub held_changes: u64,
+    /// Of the job's first subtask: the totals of the checkpoint that the attempt has restored.
+    #[prost(message, optional, tag = "140")]
+    pub restored_rows: ::core::option::Option<super::super::snapshot::v1::RowTotals>,
 }
 /// How far the splits of a source subtask have come in event time. Ages count back from the moment of the report.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
@@ -735,6 +738,9 @@ pub struct Ack {
     /// The state has changes that the task's sink writes only when the checkpoint is complete.
     #[prost(bool, tag = "100")]
     pub holds_changes: bool,
+    /// The task's share of the manifest's totals.
+    #[prost(message, optional, tag = "140")]
+    pub row_totals: ::core::option::Option<super::super::snapshot::v1::RowTotals>,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct Declined {
@@ -1301,6 +1307,9 @@ pub struct QueryRow {
     /// For each ARRAY, MAP and ROW column, its members' texts as JSON. Empty if they would make the row too large.
     #[prost(string, repeated, tag = "3")]
     pub nested: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    /// The checkpoint of the last barrier before the row; 0 before the attempt's first barrier.
+    #[prost(uint64, tag = "4")]
+    pub after_checkpoint: u64,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct QueryCell {

@@ -267,6 +267,17 @@ pub struct Manifest {
     /// The checkpoint has a copy of this manifest. Since release 0.5.0.
     #[prost(bool, tag = "130")]
     pub has_copy: bool,
+    /// The rows of the job from its submission to this checkpoint. Absent up to release 0.5.0.
+    #[prost(message, optional, tag = "140")]
+    pub row_totals: ::core::option::Option<RowTotals>,
+}
+/// Rows that sources have read, and that sinks were given.
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct RowTotals {
+    #[prost(uint64, tag = "1")]
+    pub records_in: u64,
+    #[prost(uint64, tag = "2")]
+    pub records_out: u64,
 }
 /// The identity of a local directory that a job writes (storage/src/output_directory.rs).
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]

@@ -214,6 +214,8 @@ pub async fn import(
         leader_epoch: 0,
         sinks,
         savepoint: None,
+        // The new job counts its own rows.
+        row_totals: None,
         ..savepoint.manifest.clone()
     };
     let id = CheckpointId(manifest.checkpoint);

@@ -56,6 +56,7 @@ pub async fn make_durable(
         declined(origin, text, false)
     };
     let records_in = Some(captured.state.row_counts.records_in);
+    let row_totals = Some(captured.state.row_counts.job_rows);
     let holds_changes = captured.state.row_counts.held_changes > 0;
     let mut sinks: BTreeMap<String, Vec<Committable>> = captured.pending.into_iter().collect();
     let is_retrying_row = || engine.is_retrying_row(job, attempt, vertex, subtask);
@@ -150,6 +151,7 @@ pub async fn make_durable(
         alignment_ms: captured.alignment_ms,
         records_in,
         holds_changes,
+        row_totals,
         commit_within_ms,
     })
 }

@@ -13,7 +13,7 @@ use holdfast_dataflow::graph::JobGraph;
 use holdfast_dataflow::udf::FunctionRuntime;
 use holdfast_dataflow::write_lease::WriteLease;
 use holdfast_proto::control::TaskStatus;
-use holdfast_proto::snapshot::{KeyGroupState, ObjectRef, OperatorState, SubtaskState};
+use holdfast_proto::snapshot::{KeyGroupState, ObjectRef, OperatorState, RowTotals, SubtaskState};
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 use std::net::IpAddr;
@@ -141,6 +141,8 @@ pub struct VertexRestore {
     pub lookups: Vec<Vec<u8>>,
     /// The job's sources had ended, and only its sinks have work left.
     pub has_ended: bool,
+    /// Of the job's first vertex: the rows of the whole job up to the checkpoint.
+    pub job_rows: Option<RowTotals>,
 }
 
 /// Events of an engine, in order per task.

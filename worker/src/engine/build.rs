@@ -17,7 +17,7 @@ use super::task::{StreamTask, TaskInput, TaskParts};
 use super::watermark_alignment::alignment_groups;
 use super::watermark_demand::WatermarkDemand;
 use crate::exchange::{InboundChannels, Peer, PeerConnection};
-use crate::flow::cell::{TaskCell, TaskId};
+use crate::flow::cell::{JobRowShare, TaskCell, TaskId};
 use crate::flow::channel::Credit;
 use crate::flow::debloat::Debloating;
 use crate::flow::inbox::Inbox;
@@ -255,6 +255,12 @@ impl TaskBuilder<'_> {
                 let mut cell = TaskCell::new(id, vertex.chain.len(), is_sink, waker, now_ms);
                 let accepted_losses = self.deployment.errors.accepted_losses.clone();
                 cell.counters.warnings = Arc::new(Warnings::accepting(accepted_losses));
+                let restore = self.deployment.restore.as_ref().filter(|_| subtask == 0);
+                cell.counters.job_share = JobRowShare {
+                    is_source: self.deployment.graph.inputs(vertex.id).next().is_none(),
+                    is_sink,
+                    restored: restore.and_then(|restore| restore.vertices.get(&vertex.id)?.job_rows),
+                };
                 for (node, meter) in vertex.chain.iter().zip(cell.meters.iter()) {
                     meter.report_state(self.env.memory.operator(&node.uid, subtask));
                 }

@@ -13,7 +13,7 @@ use holdfast_dataflow::connector::{Committable, SourceLag, Wake};
 use holdfast_dataflow::takeover::{AT_CUT, CATCHING_UP};
 use holdfast_dataflow::warnings::{self, Warnings};
 use holdfast_proto::control::{BlockedRow, EventTimeReport, RepairedObject, TaskReport, TaskStatus};
-use holdfast_proto::snapshot::{SubtaskState, TaskWarning};
+use holdfast_proto::snapshot::{RowTotals, SubtaskState, TaskWarning};
 use parking_lot::Mutex;
 use std::collections::VecDeque;
 use std::fmt;
@@ -95,6 +95,27 @@ pub struct TaskCounters {
     pub dead_letters: Arc<AtomicU64>,
     /// Of a source: how far it is behind its input.
     pub source_lag: OnceLock<SourceLag>,
+    pub job_share: JobRowShare,
+}
+
+/// What a task adds to the rows of its job. The manifest has the sum of all tasks, because a rescale or an update may split
+/// and merge vertices.
+#[derive(Debug, Default)]
+pub struct JobRowShare {
+    pub is_source: bool,
+    pub is_sink: bool,
+    /// The totals of the restored checkpoint. Only one task of the job has them.
+    pub restored: Option<RowTotals>,
+}
+
+impl JobRowShare {
+    fn with(&self, records_in: u64, records_out: u64) -> RowTotals {
+        let own = RowTotals {
+            records_in: if self.is_source { records_in } else { 0 },
+            records_out: if self.is_sink { records_out } else { 0 },
+        };
+        self.restored.into_iter().chain([own]).sum()
+    }
 }
 
 /// A task's row counts and warnings. They are part of its state, so that after a restore they continue from the checkpoint
@@ -111,16 +132,21 @@ pub struct RowCounts {
     pub records_in: u64,
     /// Changes that the task's sink holds. The sink's own state has them.
     pub held_changes: u64,
+    /// The task's share of the job's rows. The manifest has the sum.
+    pub job_rows: RowTotals,
 }
 
 impl TaskCounters {
     #[must_use]
     pub fn row_counts(&self) -> RowCounts {
+        let records_in = self.records_in.load(Ordering::Relaxed);
+        let records_out = self.records_out.load(Ordering::Relaxed);
         RowCounts {
             warnings: self.warnings.list().into_iter().map(to_proto).collect(),
             late: self.late.load(Ordering::Relaxed),
             bad: self.bad.load(Ordering::Relaxed),
-            records_in: self.records_in.load(Ordering::Relaxed),
+            records_in,
+            job_rows: self.job_share.with(records_in, records_out),
             held_changes: self.held_changes.load(Ordering::Relaxed),
         }
     }
@@ -339,6 +365,7 @@ impl TaskCell {
             dead_letter_records: read(&c.dead_letters),
             cpu_time_ms: read(&c.cpu_us) / 1000,
             held_changes: read(&c.held_changes) + u64::from(self.source_waits.load(Ordering::Relaxed)),
+            restored_rows: c.job_share.restored,
             operators: self.meters.iter().map(Meter::report).collect(),
         })
     }
@@ -391,6 +418,28 @@ mod tests {
             ),
             (3, "a.csv, line 3")
         );
+    }
+
+    #[test]
+    fn only_sources_and_sinks_add_to_the_rows_of_their_job() {
+        let earlier = RowTotals {
+            records_in: 100,
+            records_out: 40,
+        };
+        for (is_source, is_sink, restored, expected) in [
+            (true, false, Some(earlier), (107, 40)),
+            (true, true, None, (7, 3)),
+            (false, true, None, (0, 3)),
+            (false, false, None, (0, 0)),
+        ] {
+            let share = JobRowShare {
+                is_source,
+                is_sink,
+                restored,
+            };
+            let totals = share.with(7, 3);
+            assert_eq!((totals.records_in, totals.records_out), expected);
+        }
     }
 
     #[test]

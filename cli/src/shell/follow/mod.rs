@@ -79,7 +79,8 @@ struct PreviousPoll {
 
 /// Rows per second, averaged with the previous rate.
 fn rate(before: Option<&PreviousPoll>, attempt: u32, records_in: u64, now: Instant) -> Option<u64> {
-    let before = before.filter(|b| b.attempt == attempt)?;
+    // The first report of a later attempt adds the rows of the earlier ones.
+    let before = before.filter(|b| b.attempt == attempt && (attempt <= 1 || b.records_in > 0))?;
     let millis = millis(now.duration_since(before.at)).max(1);
     let fresh = records_in.saturating_sub(before.records_in).saturating_mul(1000) / millis;
     Some(before.rate.map_or(fresh, |old| (old + fresh) / 2))

@@ -218,6 +218,7 @@ pub(crate) fn running() -> (State, LiveView) {
             dead_letter_records: 0,
             cpu_time_ms: 0,
             held_changes: 0,
+            restored_rows: None,
             vertex,
             subtask,
             status: TaskStatus::Running as i32,

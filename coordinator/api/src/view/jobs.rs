@@ -136,6 +136,7 @@ pub fn details(cluster_snapshot: ClusterSnapshot<'_>, job: &Job, graph: Option<&
         .unwrap_or_default();
     let plan = graph.map(|g| job_plan(&jid, &job.name, g)).unwrap_or_default();
     let totals = graph.map(|g| totals(g, &vertices)).unwrap_or_default();
+    let restored = tasks::restored_rows(cluster_snapshot, job);
     let standbys = standbys(cluster_snapshot, job);
     JobDetails {
         application_id: jid.clone(),
@@ -181,8 +182,8 @@ pub fn details(cluster_snapshot: ClusterSnapshot<'_>, job: &Job, graph: Option<&
         restarts: super::blocked::restarts(job),
         restored_checkpoint: job.attempt.as_ref().and_then(|a| a.restored).map(|c| c.0),
         parallelism: job.parallelism,
-        records_in: totals.records_in,
-        records_out: totals.records_out,
+        records_in: restored.records_in + totals.records_in,
+        records_out: restored.records_out + totals.records_out,
         current_watermark: totals.watermark,
         fingerprint: job.fingerprint.clone(),
         sql: shown_script(&job.sql),
@@ -203,8 +204,8 @@ struct Totals {
     watermark: Option<i64>,
 }
 
-/// Rows at the job's two ends. A source counts what it reads as rows in; one that counts only what it emits is taken
-/// at that. What sinks were given is out.
+/// Rows at the two ends of the last attempt. A source counts what it reads as rows in; one that counts only what it emits
+/// is taken at that. What sinks were given is out.
 fn totals(graph: &JobGraph, vertices: &[VertexInfo]) -> Totals {
     let mut sums = Totals::default();
     let mut watermarks = Vec::new();
@@ -326,6 +327,28 @@ mod tests {
             json["plan"]["nodes"][1]["inputs"][0]["id"],
             json["vertices"][0]["id"]
         );
+    }
+
+    #[test]
+    fn the_rows_of_a_job_include_those_before_its_restored_checkpoint() {
+        let (state, mut live) = fixture::running();
+        let tasks = &mut live.jobs.get_mut(&fixture::JOB).unwrap().tasks;
+        tasks.values_mut().next().unwrap().report.restored_rows = Some(holdfast_proto::snapshot::RowTotals {
+            records_in: 5000,
+            records_out: 400,
+        });
+        let cluster_snapshot = ClusterSnapshot {
+            state: &state,
+            live: &live,
+            now_ms: 10_500,
+        };
+        let job = details(
+            cluster_snapshot,
+            &state.jobs[&fixture::JOB],
+            Some(&fixture::graph()),
+        );
+        assert_eq!((job.records_in, job.records_out), (5300, 420));
+        assert_eq!(job.vertices[0].metrics.read_records, 300);
     }
 
     #[test]

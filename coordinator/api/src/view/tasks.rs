@@ -6,6 +6,7 @@ use holdfast_coordinator::live::{LiveTask, LiveTasks, tasks_from_log};
 use holdfast_dataflow::graph::{JobGraph, Vertex};
 use holdfast_machine::state::{Job, JobStatus};
 use holdfast_proto::control::{RecentMetrics, TaskReport, TaskStatus};
+use holdfast_proto::snapshot::RowTotals;
 use holdfast_rest::model::{IoMetrics, SubtaskInfo, TaskRates, VertexInfo};
 use std::borrow::Cow;
 use std::collections::BTreeMap;
@@ -128,6 +129,15 @@ pub fn last_output_ms(cluster_snapshot: ClusterSnapshot<'_>, job: &Job, vertex: 
         let recent = reports.get(&(vertex.id, subtask))?.report.recent?;
         Some(latest_ms.max(recent.last_output_ms))
     })
+}
+
+/// The rows of the job up to the checkpoint that its last attempt has restored.
+pub(super) fn restored_rows(cluster_snapshot: ClusterSnapshot<'_>, job: &Job) -> RowTotals {
+    let reports = reports(cluster_snapshot, job);
+    reports
+        .values()
+        .filter_map(|task| task.report.restored_rows)
+        .sum()
 }
 
 /// What is known of the job's subtasks: of one that has ended what the log has kept, or else what workers report.

@@ -64,6 +64,7 @@ pub(super) fn write_manifest(ctx: &mut Ctx<'_>) -> Result<(), ManifestWriteError
         r#final: c.ends_input,
         is_preliminary: c.ends_input && !c.is_final,
         holds_changes: c.acks.values().any(|ack| ack.holds_changes),
+        row_totals: c.acks.values().map(|ack| ack.row_totals).sum(),
         description: match c.omits_state {
             true => shape.description_in(job).without_keyed_state().encode().into(),
             false => description,

@@ -111,9 +111,9 @@ pub struct JobDetails {
     pub restored_checkpoint: Option<u64>,
     /// Slots that it takes.
     pub parallelism: u32,
-    /// Rows that all sources have read.
+    /// Rows that all sources have read since the submission. A row that is read again after a restart counts once.
     pub records_in: u64,
-    /// Rows that all sinks have taken.
+    /// Rows that all sinks have taken since the submission, counted in the same way.
     pub records_out: u64,
     /// Rows that came after their window had closed.
     pub late_records_dropped: u64,

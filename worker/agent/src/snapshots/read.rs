@@ -377,6 +377,7 @@ pub async fn fetch(
         .await?;
     for (vertex, mut restored) in here.into_iter().zip(fetched) {
         remap::adapt(&mut restored, graph, vertex, state.mapping.as_deref());
+        restored.job_rows = manifest.row_totals.filter(|_| vertex.id == VertexId(0));
         state.vertices.insert(vertex.id, restored);
     }
     if holdfast_runtime::is_simulated() {

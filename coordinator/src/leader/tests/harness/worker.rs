@@ -388,6 +388,7 @@ fn answer_trigger(
         task,
         ack: TaskAck {
             holds_changes: false,
+            row_totals: None,
             keyed: Vec::new(),
             part: Some(ObjectRef {
                 path: format!("{}-{}-{checkpoint}", task.0, task.1),
