@@ -18,6 +18,8 @@ pub struct MaterializedTable {
     next_position: u64,
     /// The place of the last `-U`, for the `+U` behind it.
     vacated: Option<u64>,
+    /// Whether the table has exceeded its limit.
+    pub has_dropped_rows: bool,
 }
 
 impl MaterializedTable {
@@ -36,6 +38,7 @@ impl MaterializedTable {
         if self.rows.len() > ROWS_MAX
             && let Some(oldest) = self.rows.values().next().cloned()
         {
+            self.has_dropped_rows = true;
             self.remove(&oldest, |positions| Some(positions.swap_remove(0)));
         }
     }

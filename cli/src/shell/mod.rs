@@ -2,7 +2,7 @@
 //!
 //! `runner` executes the steps of a script. `follow` shows the progress of its jobs, and `preview` their results. `query`
 //! fetches the rows of a SELECT, and `tableau` formats them. `changelog` materializes an updating result, and `screen` draws
-//! it. `prompt` reads statements from a terminal.
+//! it. `replay` keeps a restart from repeating rows. `prompt` reads statements from a terminal.
 
 pub mod alternate_screen;
 mod changelog;
@@ -10,6 +10,7 @@ pub mod follow;
 mod preview;
 pub mod prompt;
 mod query;
+mod replay;
 mod runner;
 mod screen;
 pub mod tableau;

@@ -1,5 +1,6 @@
 //! Fetches the rows of SELECTs and shows them as they come.
 
+use super::replay::ReplayFilter;
 use super::screen::{self, Screen};
 use super::tableau::Tableau;
 use crate::args::OutputFormat;
@@ -45,6 +46,7 @@ struct RunningQuery {
     cursor: Option<String>,
     rows: usize,
     restarts: u32,
+    replay: ReplayFilter,
     /// When it was submitted, until it has started or the user has heard that it waits.
     starting: Option<Instant>,
 }
@@ -61,6 +63,7 @@ impl RunningQueries {
             cursor: None,
             rows: 0,
             restarts: 0,
+            replay: ReplayFilter::default(),
             starting: Some(Instant::now()),
         });
     }
@@ -150,6 +153,13 @@ impl RunningQuery {
             .deadline(QUERY_UNREACHABLE_TIMEOUT)
             .retry_for(QUERY_UNREACHABLE_TIMEOUT);
         let mut page: ResultPage = client.read(&call).await?;
+        if let Err(error) = self.replay.apply(&mut page) {
+            return Err(CliError::error(format!(
+                "{error} (job {}){}",
+                self.job,
+                cause(&page)
+            )));
+        }
         // A table counts its rows, and not the changes that lead to them.
         if !(self.as_table && page.is_changelog) {
             page.rows.truncate(self.limit.saturating_sub(self.rows));
@@ -162,16 +172,13 @@ impl RunningQuery {
     fn report_status(&mut self, page: &ResultPage) {
         if page.restarts > self.restarts {
             self.restarts = page.restarts;
-            // Replayed changes would leave wrong rows in the table permanently.
-            if self.rows > page.rows.len()
-                && let Some(screen) = self.screen.take()
-            {
-                screen.close();
-                (self.as_table, self.rows) = (false, page.rows.len());
-            }
+            notify!("the query is restarting from its last checkpoint{}", cause(page));
+        }
+        if page.status == "FINISHED" && self.replay.unrepeated() > 0 {
             notify!(
-                "the query is restarting; rows since its last checkpoint are sent again{}",
-                cause(page)
+                "warning: the output has {} from before a restart that the query has not computed again; its input has \
+                 changed, or it is not deterministic",
+                plural(self.replay.unrepeated(), "row")
             );
         }
         if page.status == "RUNNING" || page.done || page.restarts > 0 {

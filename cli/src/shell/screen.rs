@@ -91,7 +91,13 @@ impl Screen {
             0 => "Empty set\n".to_owned(),
             count => format!("{}{} in set\n", self.lines(count), plural(count, "row")),
         };
+        let has_dropped_rows = self.table.has_dropped_rows;
         drop(self);
         print(&text);
+        if has_dropped_rows {
+            notify!(
+                "warning: the result is too large for a table, whose oldest rows are left out; write it to a file or a pipe"
+            );
+        }
     }
 }

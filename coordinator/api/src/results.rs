@@ -14,7 +14,7 @@ use holdfast_dataflow::graph::{JobGraph, TableSpec};
 use holdfast_machine::command::Command;
 use holdfast_machine::state::{Job, JobStatus};
 use holdfast_proto::control::QueryRow;
-use holdfast_rest::model::{ResultColumn, ResultPage, ResultRow};
+use holdfast_rest::model::{ResultColumn, ResultPage, ResultRow, is_bounded};
 use serde::Deserialize;
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -127,10 +127,20 @@ pub(super) async fn page(
             ))
         })?,
     };
-    let rows = wait_for_rows(&api, &id, &asked, &mut cursor).await?;
+    let mut rows = wait_for_rows(&api, &id, &asked, &mut cursor).await?;
     // The job is read after the rows, so that a restart is reported no later than its first row.
     let moment = api.moment();
     let job = find_job(&moment, &id)?;
+    let attempt = job.attempt.as_ref();
+    if attempt.is_some_and(|attempt| attempt.id.0 > cursor.attempt()) {
+        // The job has restarted meanwhile. The client would take these rows for the new attempt's, which repeats them.
+        rows.clear();
+    }
+    let restored_checkpoint = attempt.and_then(|attempt| attempt.restored).map_or(0, |id| id.0);
+    let after_checkpoints = rows
+        .iter()
+        .map(|row| row.after_checkpoint.max(restored_checkpoint))
+        .collect();
     let columns = table.schema.fields().iter().map(|field| ResultColumn {
         name: field.name().clone(),
         type_name: holdfast_sql::type_name(field.data_type()),
@@ -153,7 +163,11 @@ pub(super) async fn page(
     Ok(Json(ResultPage {
         columns: columns.collect(),
         is_changelog: result_changes(&graph),
+        bounded: is_bounded(&graph),
         rows: rows.collect(),
+        after_checkpoints,
+        restored_checkpoint,
+        completed_checkpoint: job.checkpoint_stats.newest_completed.0,
         cursor: cursor.to_string(),
         status: job.status.as_str().to_owned(),
         restarts: job.attempts.saturating_sub(1),

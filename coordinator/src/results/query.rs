@@ -29,6 +29,12 @@ impl ResultCursor {
         Some(Self { attempt, counts })
     }
 
+    /// The attempt whose rows it counts.
+    #[must_use]
+    pub fn attempt(&self) -> u64 {
+        self.attempt
+    }
+
     fn count(&self, subtask: u32) -> u64 {
         self.counts.get(&subtask).copied().unwrap_or(0)
     }
@@ -153,8 +159,7 @@ mod tests {
     fn offer(attempt: u64, subtask: u32, rows: Range<u64>) -> OfferedRows {
         let row = |number| QueryRow {
             kind: format!("{subtask}:{attempt}:{number}"),
-            cells: Vec::new(),
-            nested: Vec::new(),
+            ..QueryRow::default()
         };
         OfferedRows {
             attempt,

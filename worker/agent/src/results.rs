@@ -2,7 +2,8 @@
 //!
 //! A checkpoint waits until the client has the rows before its barrier. So a restart loses no row, and a bounded query, which
 //! ends with a checkpoint, finishes only after its last row has arrived. To keep that wait short, a subtask holds only the rows
-//! that the client reads in a short time.
+//! that the client reads in a short time. Each row names the last barrier before it, so that the client can undo the rows
+//! that a restart repeats.
 
 use super::source_pause::SourcePauses;
 use super::{discovery, nested_results};
@@ -274,12 +275,14 @@ impl SinkWriter for CollectWriter {
 
     fn write_changelog(&mut self, rows: &RecordBatch, kinds: &[RowKind]) -> Result<(), ConnectorError> {
         let nested = nested_results::of_batch(rows, self.connectors.as_ref())?;
+        let after_checkpoint = self.outbox.lock().checkpoint.map_or(0, |checkpoint| checkpoint.0);
         for ((cells, nested), kind) in self.connectors.cells(rows)?.into_iter().zip(nested).zip(kinds) {
             let cells = cells.into_iter().map(|text| QueryCell { text }).collect();
             self.outbox.push(QueryRow {
                 kind: kind.short().to_owned(),
                 cells,
                 nested,
+                after_checkpoint,
             })?;
         }
         self.outbox.filled.notify_one();
@@ -357,6 +360,7 @@ mod tests {
         QueryRow {
             kind: "+I".to_owned(),
             nested: Vec::new(),
+            after_checkpoint: 0,
             cells: vec![QueryCell {
                 text: Some("x".repeat(bytes)),
             }],

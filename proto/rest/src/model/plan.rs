@@ -200,12 +200,18 @@ pub struct SinkInfo {
     pub columns: Vec<String>,
 }
 
+/// Whether all sources of a job end.
+#[must_use]
+pub fn is_bounded(graph: &JobGraph) -> bool {
+    let mut operators = graph.vertices.iter().flat_map(|vertex| &vertex.chain);
+    !operators.any(|o| matches!(&o.spec, OperatorSpec::Source(source) if !source.bounded))
+}
+
 /// What a script would become.
 #[must_use]
 pub fn explain_job(graph: &JobGraph, registry: &dyn ConnectorRegistry, text: String) -> JobExplanation {
-    let mut operators = graph.vertices.iter().flat_map(|vertex| &vertex.chain);
     JobExplanation {
-        bounded: !operators.any(|o| matches!(&o.spec, OperatorSpec::Source(source) if !source.bounded)),
+        bounded: is_bounded(graph),
         name: graph.name.clone(),
         parallelism: graph.parallelism,
         max_parallelism: graph.max_parallelism,

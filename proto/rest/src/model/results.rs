@@ -11,13 +11,25 @@ pub struct ResultPage {
     /// queries.
     #[serde(default, rename = "changes")]
     pub is_changelog: bool,
+    /// Whether all sources of the query end.
+    #[serde(default)]
+    pub bounded: bool,
     /// Rows behind the cursor of the request; none if none came in time.
     pub rows: Vec<ResultRow>,
+    /// For each row, the checkpoint that it follows; 0 for none. A restart from that checkpoint or an older one voids the row.
+    #[serde(default)]
+    pub after_checkpoints: Vec<u64>,
+    /// The checkpoint that the current attempt has restored; 0 for none.
+    #[serde(default)]
+    pub restored_checkpoint: u64,
+    /// The newest completed checkpoint; 0 for none.
+    #[serde(default)]
+    pub completed_checkpoint: u64,
     /// For the next request, which thereby confirms these rows.
     pub cursor: String,
     /// The job's status.
     pub status: String,
-    /// Restarts of the job so far. After each one the rows since its last checkpoint come again.
+    /// Restarts of the job so far. After each one the rows since the restored checkpoint come again.
     pub restarts: u32,
     /// The job's newest failure, or why the cluster has cancelled it.
     pub error: Option<String>,
