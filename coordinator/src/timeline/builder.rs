@@ -12,7 +12,7 @@ use holdfast_common::{Incarnation, JobId};
 use holdfast_dataflow::graph::{JobGraph, Vertex};
 use holdfast_machine::blocklist::WorkerBlock;
 use holdfast_machine::changes::JobChangeCursor;
-use holdfast_machine::state::{Attempt, Job, State};
+use holdfast_machine::state::{Attempt, Job, RegisteredWorker, State};
 use holdfast_proto::command::{Failover, FailoverKind};
 use std::collections::BTreeMap;
 
@@ -66,7 +66,7 @@ pub struct TimelineBuilder {
     elected_ms: UnixMillis,
     heartbeat_timeout_ms: u64,
     change: LeaderChange,
-    workers: BTreeMap<Incarnation, String>,
+    workers: BTreeMap<Incarnation, RegisteredWorker>,
     losses: BTreeMap<Incarnation, WorkerLoss>,
     /// By resource id.
     blocks: BTreeMap<String, WorkerBlock>,
@@ -86,7 +86,7 @@ impl TimelineBuilder {
             elected_ms: election.elected_ms,
             heartbeat_timeout_ms,
             change: LeaderChange::new(election, state),
-            workers: names(state),
+            workers: registered(state),
             losses: BTreeMap::new(),
             blocks: BTreeMap::new(),
             ran: BTreeMap::new(),
@@ -214,15 +214,16 @@ impl TimelineBuilder {
         if now.len() == self.workers.len() && now.all(|id| self.workers.contains_key(id)) {
             return;
         }
-        let before = std::mem::replace(&mut self.workers, names(inputs.state));
-        for (incarnation, name) in before {
+        let before = std::mem::replace(&mut self.workers, registered(inputs.state));
+        for (incarnation, worker) in before {
             if !self.workers.contains_key(&incarnation) {
-                self.lose(inputs, incarnation, name);
+                self.lose(inputs, worker);
             }
         }
     }
 
-    fn lose(&mut self, inputs: TimelineInputs<'_>, incarnation: Incarnation, name: String) {
+    fn lose(&mut self, inputs: TimelineInputs<'_>, worker: RegisteredWorker) {
+        let (incarnation, name) = (worker.incarnation, worker.resource_id);
         let detected_ms = inputs.state.now_ms;
         let heard = inputs.collector.workers.get(&incarnation);
         let (began_ms, cause) = match heard.filter(|heard| heard.last_contact_ms >= self.elected_ms) {
@@ -266,6 +267,8 @@ impl TimelineBuilder {
             began_ms,
             detected_ms: Some(detected_ms),
             worker: Some(name),
+            worker_registered_ms: Some(worker.registered_ms),
+            was_stopped: heard.is_some_and(|heard| heard.leaving.is_some()),
             closed: true,
             ..Failover::default()
         };
@@ -326,10 +329,10 @@ fn block_event(kind: FailoverKind, block: &WorkerBlock, at_ms: UnixMillis, cause
     }
 }
 
-fn names(state: &State) -> BTreeMap<Incarnation, String> {
+fn registered(state: &State) -> BTreeMap<Incarnation, RegisteredWorker> {
     let workers = state.workers.values();
     workers
-        .map(|worker| (worker.incarnation, worker.resource_id.clone()))
+        .map(|worker| (worker.incarnation, worker.clone()))
         .collect()
 }
 

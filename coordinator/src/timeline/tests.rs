@@ -368,6 +368,7 @@ fn a_silent_worker_was_lost_at_its_last_message() {
         panic!()
     };
     assert_eq!((lost.began_ms, &*lost.cause), (2000, "its heartbeat timed out"));
+    assert!(lost.worker_registered_ms.is_some() && !lost.was_stopped);
 }
 
 #[test]
@@ -413,6 +414,7 @@ fn a_graceful_shutdown_is_named_as_the_cause() {
         .map(|lost| lost.cause)
         .collect();
     assert_eq!(causes, ["it was stopped, and waited for its jobs to move"]);
+    assert!(play.events(FailoverKind::WorkerLost)[0].was_stopped);
 }
 
 #[test]

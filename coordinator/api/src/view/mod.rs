@@ -8,6 +8,7 @@ pub mod checkpoints;
 pub mod cluster;
 pub mod damage;
 pub mod jobs;
+mod lost_workers;
 pub mod memory;
 pub mod operations;
 pub mod operators;

@@ -87,6 +87,7 @@ pub fn problems(
             });
         }
     }
+    found.extend(super::lost_workers::problem(cluster_snapshot));
     found.extend(super::blocklist::problems(cluster_snapshot));
     let slots = FreeSlots::of(cluster_snapshot);
     for job in cluster_snapshot.state.jobs.values() {
