@@ -13,7 +13,7 @@ use holdfast_machine::command::Command;
 use holdfast_machine::state::Job;
 use holdfast_rest::model::{
     CheckpointConfigInfo, CheckpointStatistics, JobConfigInfo, JobDetails, JobExceptions, JobIds,
-    JobPlanInfo, JobStatusInfo, JobsOverview,
+    JobPlanInfo, JobStatusInfo, JobSummary, JobsOverview,
 };
 use serde::Deserialize;
 use serde_json::json;
@@ -60,6 +60,12 @@ pub(crate) async fn jobs(State(api): ApiState) -> Json<JobIds> {
 }
 
 pub(crate) async fn jobs_overview(State(api): ApiState) -> Json<JobsOverview> {
+    Json(JobsOverview {
+        jobs: summaries(&api).await,
+    })
+}
+
+pub(super) async fn summaries(api: &Api) -> Vec<JobSummary> {
     let moment = api.moment();
     let mut jobs = Vec::new();
     for job in moment.state.jobs.values() {
@@ -73,7 +79,7 @@ pub(crate) async fn jobs_overview(State(api): ApiState) -> Json<JobsOverview> {
             graph.as_deref(),
         ));
     }
-    Json(JobsOverview { jobs })
+    jobs
 }
 
 #[derive(Deserialize)]

@@ -46,6 +46,7 @@ mod recovery;
 mod replication_slots;
 mod results;
 mod routing;
+mod script_results;
 mod server;
 mod sql_gateway;
 mod submit;

@@ -8,7 +8,7 @@ use super::operations::other_jobs::{has_name_by_chance, slot_of_sibling};
 use super::persistent_catalog::{self, read_statements, require_secrets};
 use super::recovery::require_data_served;
 use super::user_code::{ScriptAuthor, admit_plan, require_artifacts};
-use super::{Api, ApiError, ApiState, access};
+use super::{Api, ApiError, ApiState, access, script_results};
 use axum::Json;
 use axum::extract::{Query, State};
 use axum::http::{HeaderMap, StatusCode, header};
@@ -163,7 +163,9 @@ async fn analyze(
     let mut session = SqlSession::default();
     session.idempotency_key = key.map(str::to_owned);
     let (_, analyzed) = read_statements(api, author, &session, sql).await?;
-    analyzed.require_job()?;
+    if !script_results::has_results(&analyzed) {
+        analyzed.require_job()?;
+    }
     Ok(analyzed)
 }
 
@@ -179,9 +181,7 @@ pub(super) async fn analyze_submission(
 /// Refuses what one request cannot do.
 fn check_submission(analyzed: &AnalyzedScript, key: Option<&str>) -> Result<(), ApiError> {
     let jobs = analyzed.jobs().count();
-    let refusal = if jobs == 0 && analyzed.scripts().next().is_some() {
-        "the script only explains its jobs: send it to /v1/sql/explain"
-    } else if analyzed
+    let refusal = if analyzed
         .steps
         .iter()
         .any(|step| matches!(step, ScriptStep::StopJob(_)))
@@ -217,17 +217,19 @@ fn job_json(job: JobId, existing: bool) -> Value {
 }
 
 /// The first job's fields, and all jobs.
-fn accepted(jobs: Vec<Value>, analyzed: &AnalyzedScript, catalog_changes: &[String]) -> Response {
+fn accepted(
+    jobs: Vec<Value>,
+    analyzed: &AnalyzedScript,
+    catalog_changes: &[String],
+    results: Vec<Value>,
+) -> Response {
     let mut body = jobs.first().cloned().unwrap_or_default();
     body["jobs"] = jobs.into();
     if analyzed.uses_persistent_catalog {
         body["catalog_changes"] = json!(catalog_changes);
-        let results = analyzed.steps.iter().filter_map(|step| match step {
-            ScriptStep::Rows { columns, rows } => Some(json!({ "columns": columns, "rows": rows })),
-            ScriptStep::Text(text) => Some(json!({ "text": text })),
-            _ => None,
-        });
-        body["results"] = results.collect();
+    }
+    if analyzed.uses_persistent_catalog || !results.is_empty() {
+        body["results"] = results.into();
     }
     if !analyzed.without_effect.is_empty() {
         body["without_effect"] = json!(analyzed.without_effect);
@@ -280,9 +282,11 @@ pub(crate) async fn submit(
                 vec![job_json(job, true)],
                 &AnalyzedScript::default(),
                 &[],
+                Vec::new(),
             ));
         }
     };
+    let plans = script_results::plans(&api, &analyzed, &request).await?;
     let (mut prepared, mut siblings) = (Vec::new(), Vec::new());
     for (script, number) in analyzed.jobs().zip(1..).collect::<Vec<_>>() {
         let key = key.map(|key| job_idempotency_key(key, number));
@@ -393,7 +397,9 @@ pub(crate) async fn submit(
                 .map_err(|error| error.after_jobs(&ids))?;
         }
     }
-    Ok(accepted(jobs, &analyzed, &catalog_changes))
+    let results = script_results::results(&api, &analyzed, plans).await;
+    let results = results.map_err(|error| error.after_jobs(&ids))?;
+    Ok(accepted(jobs, &analyzed, &catalog_changes, results))
 }
 
 /// Logs a job. Returns its id, and whether the log had it before.

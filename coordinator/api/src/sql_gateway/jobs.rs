@@ -4,8 +4,8 @@ use super::caller::{SqlCaller, internal_error};
 use super::result::StatementResult;
 use super::statement::StatementOutcome;
 use crate::ApiError;
+use crate::script_results::{choose_job, job_rows};
 use axum::http::{Method, StatusCode};
-use holdfast_rest::job_lookup;
 use holdfast_rest::model::{
     JobExceptions, JobStatusInfo, JobSummary, JobsOverview, OperationInfo, SubmittedJob, is_terminal_state,
 };
@@ -87,40 +87,17 @@ async fn all(caller: &SqlCaller) -> Result<Vec<JobSummary>, ApiError> {
     Ok(caller.get::<JobsOverview>("/v1/jobs/overview").await?.jobs)
 }
 
-fn choose(text: &str, jobs: &[JobSummary]) -> Result<String, ApiError> {
-    match text.trim() {
-        "" => Err(ApiError::bad_request(
-            "the job id is empty; SHOW JOBS lists the jobs",
-        )),
-        text => job_lookup::choose(text, jobs).map_err(|error| ApiError::bad_request(error.to_string())),
-    }
-}
-
 /// Lists one job, or all.
 pub(super) async fn show(caller: &SqlCaller, only: Option<&str>) -> Result<StatementResult, ApiError> {
-    let mut jobs = all(caller).await?;
-    if let Some(text) = only {
-        let id = choose(text, &jobs)?;
-        jobs.retain(|job| job.jid == id);
-    }
-    jobs.sort_by_key(|job| job.start_time);
-    let rows = jobs.into_iter().map(|job| {
-        let start = chrono::DateTime::from_timestamp_millis(job.start_time).unwrap_or_default();
-        vec![
-            job.jid,
-            job.name,
-            job.state,
-            start.format("%F %T%.3f").to_string(),
-        ]
-    });
+    let rows = job_rows(all(caller).await?, only)?;
     Ok(StatementResult::table(
         &["job id", "job name", "status", "start time"],
-        rows.collect(),
+        rows,
     ))
 }
 
 pub(super) async fn stop(caller: &SqlCaller, stop: &StopJob) -> Result<StatementOutcome, ApiError> {
-    let job = choose(&stop.job, &all(caller).await?)?;
+    let job = choose_job(&stop.job, &all(caller).await?)?;
     if stop.mode == StopMode::Cancel {
         cancel(caller, &job).await?;
         return Ok(StatementOutcome::Done(StatementResult::ok()));
