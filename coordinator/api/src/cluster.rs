@@ -14,7 +14,7 @@ use holdfast_common::{JobId, NodeId};
 use holdfast_machine::state::JobStatus;
 use holdfast_rest::model::{CertificateInfo, ClusterInfo, JobWarning, ProblemInfo};
 use holdfast_runtime::security;
-use holdfast_runtime::security::Endpoint;
+use holdfast_runtime::security::{Endpoint, TokenRole};
 use serde_json::{Value, json};
 
 /// The leader's view, because only the leader receives heartbeats and knows the other logs. This coordinator's own view with
@@ -179,12 +179,20 @@ pub(crate) async fn overview(State(api): ApiState) -> Json<Value> {
 }
 
 /// What Flink's dashboard asks first.
-pub(crate) async fn dashboard_config(State(api): ApiState) -> Json<Value> {
+pub(crate) async fn dashboard_config(State(api): ApiState, headers: HeaderMap) -> Json<Value> {
     let mut answer = cluster_views::dashboard(api.deps.version);
     // Flink's own `web-submit` offers to upload jars.
     answer["features"]["web-submit-sql"] = api.browsers.submit.into();
     answer["features"]["web-cancel"] = api.browsers.cancel.into();
     answer["features"]["web-rescale"] = api.browsers.rescale.into();
+    if let Some(holder) = super::access::holder(&headers) {
+        let role = match holder.role {
+            TokenRole::Worker => "worker",
+            TokenRole::ReadOnly => "read-only",
+            TokenRole::Admin | TokenRole::Cluster => "admin",
+        };
+        answer["login"] = json!({ "name": holder.name, "role": role });
+    }
     Json(answer)
 }
 
