@@ -76,7 +76,7 @@ fn each_rule_changes_a_plan() {
 
 #[test]
 fn the_documents_describe_each_rule() {
-    let page = std::fs::read_to_string(golden::folder().join("../../docs/internals/sql-rules.md")).unwrap();
+    let page = std::fs::read_to_string(golden::folder().join("../../docs/internals/plan-rules.md")).unwrap();
     for rule in PlanRule::ALL {
         let start = format!("| `{}` |", rule.name());
         let row = page.lines().find(|line| line.starts_with(&start));
