@@ -1,7 +1,10 @@
-// The table that an updating result's changes add up to.
+// The table that a query's changes add up to, and the changes that take it back to a checkpoint after a restart.
 
 /** Beyond it the oldest rows are dropped, so that a long query does not fill the browser's memory. */
-const ROWS_MAX = 100_000;
+export const ROWS_MAX = 100_000;
+/** The changes that are kept until a checkpoint covers them. */
+const PENDING_MAX = 500_000;
+const INVERSES = {'+I': '-D', '-D': '+I', '+U': '-U', '-U': '+U'};
 
 /** Rows in the order in which they came. An update stays where its row was. */
 export class MaterializedTable {
@@ -10,6 +13,7 @@ export class MaterializedTable {
   byFields = new Map();
   /** The slot of the last `-U`, for the `+U` behind it. */
   vacated = null;
+  hasDroppedRows = false;
 
   apply({kind, fields}) {
     const vacated = this.vacated;
@@ -27,8 +31,11 @@ export class MaterializedTable {
     this.byFields.get(key).push(slot);
     this.slots.add(slot);
     if (this.slots.size > ROWS_MAX) {
-      const [oldest] = this.slots;
-      this.slots.delete(this.unlink(oldest.fields, equal => equal.shift()));
+      // A new iterator would skip all deleted slots again, for each row.
+      this.byAge ??= this.slots.values();
+      const oldest = this.byAge.next().value;
+      this.hasDroppedRows = true;
+      this.slots.delete(this.unlink(oldest.fields, equal => equal.splice(equal.indexOf(oldest), 1)[0]));
     }
   }
 
@@ -42,5 +49,38 @@ export class MaterializedTable {
 
   rows() {
     return [...this.slots].filter(slot => slot !== this.vacated);
+  }
+}
+
+/** A restarted query computes the rows since a checkpoint again. cli/src/shell/replay.rs has the same rule. */
+export class UndoLog {
+  restarts = 0;
+  completed = 0;
+  /** `{row, after}`: the changes that no completed checkpoint covers, each with the checkpoint that it follows. */
+  pending = [];
+  /** A restart from an older checkpoint repeats changes that are forgotten. */
+  checkpointMin = 0;
+
+  /** The changes that undo what a restart has voided, if the page reports one. Null if they are not known. */
+  rewind({restarts, restored_checkpoint: restored}) {
+    if (restarts <= this.restarts) return [];
+    // An attempt that no page has shown may have restored an older checkpoint, and then completed this one.
+    const isUncertain = restarts > this.restarts + 1 && restored > this.completed && this.pending.length > 0;
+    if (isUncertain || restored < this.checkpointMin) return null;
+    this.restarts = restarts;
+    this.forgetBefore(restored);
+    return this.pending.splice(0).reverse().map(({row}) => ({kind: INVERSES[row.kind], fields: row.fields}));
+  }
+
+  /** Remembers the first rows of a page. */
+  add({after_checkpoints: after, completed_checkpoint: completed}, rows) {
+    if (completed > this.completed) this.forgetBefore((this.completed = completed));
+    rows.forEach((row, at) => this.pending.push({row, after: after[at]}));
+    if (this.pending.length > PENDING_MAX) this.forgetBefore(Infinity);
+  }
+
+  forgetBefore(checkpoint) {
+    for (const {after} of this.pending) if (after < checkpoint) this.checkpointMin = Math.max(this.checkpointMin, after + 1);
+    this.pending = this.pending.filter(({after}) => after >= checkpoint);
   }
 }

@@ -3,7 +3,7 @@
 import {h} from './dom.js';
 import {DASH, bytes, count, moment, plural, sentence, span} from './format.js';
 import {jobTable, readJobs} from './jobs.js';
-import {Table, badge, card, empty, figures, hasEnded, notice, numbers} from './parts.js';
+import {Table, badge, card, empty, figures, hasEnded, notice, numbers, stateOf} from './parts.js';
 import {get} from './rest.js';
 import {eventList} from './timeline.js';
 import {zookeeperCard} from './zookeeper.js';
@@ -21,7 +21,6 @@ const named = (name, address) => [h('div.name', name), h('div.remark', address)]
 
 export class ClusterView {
   title = 'Cluster';
-  jobTable = jobTable(8);
 
   memberTable = new Table('Coordinators', [
     {title: 'Coordinator', cell: member => named(`Coordinator ${member.id}`, member.rest || member.rpc)},
@@ -42,7 +41,7 @@ export class ClusterView {
   ], 10);
 
   constructor(shared) {
-    this.shared = shared;
+    Object.assign(this, {shared, jobTable: jobTable(shared, 8)});
   }
 
   async load() {
@@ -91,7 +90,7 @@ export class ClusterView {
   figures(cluster) {
     const sum = field => cluster.workers.reduce((total, worker) => total + worker[field], 0);
     const active = this.jobs.filter(job => !hasEnded(job.state));
-    const running = active.filter(job => job.state === 'RUNNING').length;
+    const running = active.filter(job => stateOf(job, this.shared.problems) === 'RUNNING').length;
     const since = this.timeline['leader-since'];
     const voters = cluster.coordinators.filter(member => member.role !== 'learner');
     const up = voters.filter(member => !this.isUnreachable(member)).length;

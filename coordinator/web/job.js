@@ -4,8 +4,8 @@ import {Checkpoints} from './checkpoints.js';
 import {ask, h, redraw} from './dom.js';
 import {bytes, compact, count, lag, moment, percent, plural, sentence, span, watermark} from './format.js';
 import {Graph, shares, timeBar} from './graph.js';
-import {Operations, rescale, savepoint} from './operations.js';
-import {Table, badge, card, empty, hasEnded, notice, numbers, pairs} from './parts.js';
+import {Operations, rescale, savepoint, stop} from './operations.js';
+import {Table, badge, card, empty, hasEnded, notice, numbers, pairs, problemsOf, stateOf} from './parts.js';
 import {get, request} from './rest.js';
 import {scriptLines, showLine} from './script.js';
 import {Timeline} from './timeline.js';
@@ -125,24 +125,27 @@ export class JobView {
     const {features} = this.shared;
     const isLive = !hasEnded(job.state) && job.state !== 'CANCELLING';
     const problems = this.shared.problems.filter(problem => problem.jid === job.jid);
+    // The counts come from the job's tasks, so there are none between two attempts.
+    const rows = field => count(job.state === 'RESTARTING' && !job['records-in'] ? null : job[field]);
     const waiting = empty('Loading…');
     return [
-      h('div.heading', h('h1', job.name), badge(job.state),
+      h('div.heading', h('h1', job.name), badge(stateOf(job, problems)),
         isLive && h('div.buttons',
           features['web-submit-sql'] && job.standstill?.loss && h('button.danger', {onclick: () => acceptLoss(job)}, 'Accept loss'),
-          h('button', {onclick: () => savepoint(job, features['web-cancel'])}, 'Savepoint'),
+          h('button', {onclick: () => savepoint(job)}, 'Savepoint'),
           features['web-rescale'] && h('button', {onclick: () => rescale(job)}, 'Rescale'),
+          features['web-cancel'] && h('button', {onclick: () => stop(job)}, 'Stop'),
           features['web-cancel'] && h('button.danger', {onclick: () => cancel(job.jid, job.name)}, 'Cancel'))),
       h('ul.facts',
         h('li', h('code', job.jid)),
         h('li', 'started ', h('b', moment(job['start-time']))),
         h('li', hasEnded(job.state) ? 'took ' : 'up for ', h('b', span(job.duration))),
-        h('li', h('b', count(job['records-in'])), ' rows in'),
-        h('li', h('b', count(job['records-out'])), ' out'),
+        h('li', h('b', rows('records-in')), ' rows in'),
+        h('li', h('b', rows('records-out')), ' out'),
         h('li', h('b', count(job.restarts)), job.restarts === 1 ? ' restart' : ' restarts'),
         job.standbys?.length > 0 && standbyFact(job)),
       h('div.problems',
-        problems.map(({severity, what, advice}) => notice(severity === 'error' ? 'bad' : 'warn', sentence(what), `${sentence(advice)}.`)),
+        problemsOf(job.jid, problems),
         (job.warnings ?? []).filter(({kind}) => !problems.some(problem => problem.kind === kind))
           .map(({what, advice}) => notice('warn', sentence(what), `${sentence(advice)}.`)),
         job.notes.map(note => notice('warn', `${count(note.count)} ${note.what}`, note.first || note.advice))),
@@ -181,7 +184,8 @@ export class JobView {
     // Without this remark, fewer rows in than the input has rows out look like a loss.
     const aggregates = index <= 0 && ['WindowAggregate', 'GroupAggregate'].includes(vertex.chain?.[0]?.name);
     const remark = aggregates ? ' · rows in can be partial aggregates, each of many rows' : '';
-    return card(`Subtasks of vertex ${number}`, (name ? `only ${name}` : vertex.name) + remark, this.subtasks.render(rows));
+    const period = this.job.attempt > 1 ? ` · rows of attempt ${this.job.attempt}` : '';
+    return card(`Subtasks of vertex ${number}`, (name ? `only ${name}` : vertex.name) + period + remark, this.subtasks.render(rows));
   }
 }
 

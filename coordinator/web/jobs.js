@@ -2,12 +2,12 @@
 
 import {changing, h} from './dom.js';
 import {moment, plural, span} from './format.js';
-import {Table, badge, card, empty, hasEnded, numbers} from './parts.js';
+import {Table, badge, card, empty, hasEnded, numbers, stateOf} from './parts.js';
 import {get} from './rest.js';
 
-export const jobTable = pageRows => new Table('Jobs', [
+export const jobTable = (shared, pageRows) => new Table('Jobs', [
   {title: 'Name', sort: job => job.name, cell: job => h('a.name', {href: `#/jobs/${job.jid}`}, job.name || job.jid)},
-  {title: 'State', sort: job => job.state, cell: job => badge(job.state)},
+  {title: 'State', sort: job => stateOf(job, shared.problems), cell: job => badge(stateOf(job, shared.problems))},
   {title: 'ID', cell: job => h('code', job.jid.slice(0, 8))},
   numbers('Started', job => job['start-time'], moment),
   numbers('Duration', job => job.duration, span),
@@ -23,8 +23,11 @@ export async function readJobs() {
 
 export class JobsView {
   title = 'Jobs';
-  table = jobTable(25);
   filter = '';
+
+  constructor(shared) {
+    Object.assign(this, {shared, table: jobTable(shared, 25)});
+  }
 
   async load() {
     this.jobs = await readJobs();
@@ -32,7 +35,7 @@ export class JobsView {
 
   render() {
     const wanted = this.filter.trim().toLowerCase();
-    const jobs = this.jobs.filter(job => `${job.name} ${job.jid} ${job.state}`.toLowerCase().includes(wanted));
+    const jobs = this.jobs.filter(job => `${job.name} ${job.jid} ${stateOf(job, this.shared.problems)}`.toLowerCase().includes(wanted));
     const oninput = changing(event => (this.filter = event.target.value));
     return [
       h('div.heading', h('h1', 'Jobs')),

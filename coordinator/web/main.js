@@ -9,7 +9,7 @@ import {JobView} from './job.js';
 import {JobsView} from './jobs.js';
 import {LogView} from './log.js';
 import {empty, notice} from './parts.js';
-import {get, hasMoved, readCluster} from './rest.js';
+import {get, hasMoved, logOut, login, readCluster, readConfig} from './rest.js';
 import {RunView} from './run.js';
 import {TimelineView} from './timeline.js';
 
@@ -26,7 +26,7 @@ let shown = {};
 let timer;
 
 function viewOf(section, id) {
-  if (section === 'jobs') return id ? new JobView(shared, id) : new JobsView();
+  if (section === 'jobs') return id ? new JobView(shared, id) : new JobsView(shared);
   if (section === 'timeline') return new TimelineView();
   if (section === 'log') return new LogView(id);
   return section === 'run' ? run : new ClusterView(shared);
@@ -53,7 +53,7 @@ async function refresh() {
     const before = shared.cluster?.answered_by;
     shared.cluster = await readCluster();
     if (before !== shared.cluster.answered_by || !shared.features.known) {
-      shared.features = {...(await get('config')).features, known: true};
+      shared.features = {...(await readConfig()).features, known: true};
     }
     [{problems: shared.problems}] = await Promise.all([get('problems'), asked.view.load()]);
     Object.assign(asked, {loaded: true, error: null});
@@ -69,7 +69,7 @@ async function refresh() {
 function render() {
   const {view, loaded, error} = shown;
   document.title = loaded ? `${view.title} · Holdfast` : 'Holdfast';
-  draw(bar, h('a.brand', {href: '#/'}, h('img', {src: icon, alt: ''}), h('span', 'Holdfast')), sections(), connection(), themeButton());
+  draw(bar, h('a.brand', {href: '#/'}, h('img', {src: icon, alt: ''}), h('span', 'Holdfast')), sections(), connection(), account(), themeButton());
   draw(banner, connectionBanner());
   page.classList.toggle('outdated', loaded && Boolean(error));
   draw(page, h('div', {key: shown.key}, loaded ? view.render() : !error && empty('Loading…')));
@@ -89,6 +89,16 @@ function connection() {
   if (cluster.leader === null) return h('span.connection.bad', 'No leader');
   const title = hasMoved() && 'The coordinator that served this page stopped responding. Another one has taken over.';
   return h('span.connection.good', {title}, `Coordinator ${cluster.leader} leads`);
+}
+
+function account() {
+  const logIn = () => {
+    login.isDeclined = false;
+    refresh();
+  };
+  if (login.isDeclined) return h('span.account', h('button', {onclick: logIn}, 'Log in'));
+  return login.holder && h('span.account',
+    h('span.badge', {title: `Token: ${login.holder.name}`}, login.holder.role), h('button', {onclick: logOut}, 'Log out'));
 }
 
 function connectionBanner() {

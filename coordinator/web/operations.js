@@ -18,22 +18,30 @@ async function start(jid, route, fields, title) {
   }
 }
 
+const directoryField = () =>
+  h('label.field', 'Directory', h('input', {name: 'directory', placeholder: 'execution.checkpointing.savepoint-dir', spellcheck: 'false'}));
+const directoryOf = form => form.get('directory').trim() || undefined;
+
 /** Takes a savepoint if the user confirms it. */
-export async function savepoint(job, mayStop) {
+export async function savepoint(job) {
   const form = await ask({
     title: 'Take a savepoint',
-    body: [
-      h('p.name', job.name),
-      h('label.field', 'Directory', h('input', {name: 'directory', placeholder: 'execution.checkpointing.savepoint-dir', spellcheck: 'false'})),
-      mayStop && h('label', h('input', {name: 'stop', type: 'checkbox'}), ' Stop the job with it'),
-    ],
+    body: [h('p.name', job.name), directoryField()],
     confirm: 'Take savepoint',
     dismiss: 'Not now',
   });
-  if (!form) return;
-  const directory = form.get('directory').trim() || undefined;
-  const [route, fields] = form.get('stop') ? ['stop', {targetDirectory: directory}] : ['savepoints', {'target-directory': directory}];
-  await start(job.jid, route, fields, 'The savepoint was rejected');
+  if (form) await start(job.jid, 'savepoints', {'target-directory': directoryOf(form)}, 'The savepoint was rejected');
+}
+
+/** Stops a job with a savepoint if the user confirms it. */
+export async function stop(job) {
+  const form = await ask({
+    title: 'Stop this job',
+    body: [h('p.name', job.name), h('p', 'It commits its output, and ends with a savepoint from which it can be resumed.'), directoryField()],
+    confirm: 'Stop job',
+    dismiss: 'Keep it running',
+  });
+  if (form) await start(job.jid, 'stop', {targetDirectory: directoryOf(form)}, 'The stop was rejected');
 }
 
 /** Changes the parallelism if the user confirms it. */

@@ -1,11 +1,13 @@
 // The REST API: which coordinator is asked, with which token, and what happens when it does not answer.
 
 import {ask, h} from './dom.js';
+import {sentence} from './format.js';
 
 const READ_DEADLINE_MS = 5000;
 const WRITE_DEADLINE_MS = 20_000;
 const PROBE_DEADLINE_MS = 1500;
 const TOKEN = 'holdfast-token';
+const INVALID_TOKEN = 'Invalid token.';
 
 /** The address that the page came from. It may be a proxy or a service in front of all coordinators. */
 const home = new URL('.', location.href).href;
@@ -13,6 +15,9 @@ let base = home;
 let cluster = null;
 let moving = null;
 let asking = null;
+
+/** `holder` has the `name` and `role` of the token. Once the user has declined to log in, no refresh asks again. */
+export const login = {holder: null, isDeclined: false};
 
 /** An error response. `line` and `column` point into a script. */
 export class Refusal extends Error {
@@ -31,6 +36,13 @@ export async function readCluster() {
   return cluster;
 }
 
+/** Reads `/config`, with this tab's token or with a candidate for it. */
+export async function readConfig(candidate) {
+  const config = await request('GET', 'config', {candidate});
+  login.holder = config.login;
+  return config;
+}
+
 /** Reads from the leader; while there is none, what the asked coordinator has. */
 export async function get(path) {
   if (cluster?.leader !== null) {
@@ -46,9 +58,9 @@ export async function get(path) {
 }
 
 /** Sends a request. It may be sent twice, so a submission needs an `Idempotency-Key`. */
-export async function request(method, path, {body, headers} = {}) {
+export async function request(method, path, {body, headers, candidate} = {}) {
   for (let moves = 0; ; ) {
-    const [asked, token] = [base, sessionStorage.getItem(TOKEN)];
+    const [asked, token] = [base, candidate ?? sessionStorage.getItem(TOKEN)];
     let answer, text;
     try {
       answer = await fetch(`${asked}v1/${path}`, {
@@ -64,10 +76,14 @@ export async function request(method, path, {body, headers} = {}) {
       if (moves++ < 2 && (await leave(asked))) continue;
       throw new Error('no coordinator is responding');
     }
-    if (answer.status === 401 && (await logIn(token, token && 'Invalid token.'))) continue;
+    if (answer.status !== 401) login.isDeclined = false;
+    else if (!candidate && !login.isDeclined) {
+      if (await logIn(token, token && INVALID_TOKEN)) continue;
+      login.isDeclined = true;
+    }
     const json = answer.headers.get('Content-Type')?.includes('json') ? JSON.parse(text) : text;
     if (answer.ok) return json;
-    const isReadOnly = answer.status === 403 && answer.headers.has('WWW-Authenticate') && path !== 'sql/explain';
+    const isReadOnly = answer.status === 403 && answer.headers.has('WWW-Authenticate') && !candidate && path !== 'sql/explain';
     if (isReadOnly && (await logIn(token, 'This token is read-only. Enter an admin token.'))) continue;
     throw new Refusal(answer.status, json);
   }
@@ -96,7 +112,13 @@ async function probe(candidate) {
 /** Asks for a token, once for all requests that wait for it. False if none is given. */
 async function logIn(refused, reason) {
   if (sessionStorage.getItem(TOKEN) !== refused) return true;
-  asking ??= ask({
+  asking ??= askForToken(reason).finally(() => (asking = null));
+  return asking;
+}
+
+/** A token replaces the one before only after the cluster has accepted it. */
+async function askForToken(reason) {
+  const form = await ask({
     title: 'This cluster needs a token',
     body: [
       h('p', reason || "Ask the cluster's operator for one. This tab keeps the token until it is closed."),
@@ -104,10 +126,20 @@ async function logIn(refused, reason) {
     ],
     confirm: 'Log in',
     dismiss: reason && 'Not now',
-  }).then(form => {
-    asking = null;
-    if (form) sessionStorage.setItem(TOKEN, form.get('token').trim());
-    return Boolean(form);
   });
-  return asking;
+  if (!form) return false;
+  const candidate = form.get('token').trim();
+  try {
+    await readConfig(candidate);
+  } catch (error) {
+    return askForToken(error.status === 401 ? INVALID_TOKEN : `${sentence(error.message)}.`);
+  }
+  sessionStorage.setItem(TOKEN, candidate);
+  return true;
+}
+
+/** Forgets the token, and all that the tab has read or kept with it. */
+export function logOut() {
+  sessionStorage.clear();
+  location.reload();
 }

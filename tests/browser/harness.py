@@ -103,6 +103,41 @@ class Cluster:
         with urllib.request.urlopen(f"http://{self.leader()['rest']}/jobs/{job}/operations", timeout=TIMEOUT_S) as answer:
             return json.load(answer)["operations"]
 
+    def checkpoint(self, job):
+        """Takes one checkpoint of a job whose interval is long."""
+        before = self.ask("checkpoints", job)["counts"]["completed"]
+        url, headers = f"http://{self.leader()['rest']}/jobs/{job}/checkpoints", {"Content-Type": "application/json"}
+        urllib.request.urlopen(urllib.request.Request(url, b"{}", headers), timeout=TIMEOUT_S).close()
+        until("the checkpoint completes", lambda: self.ask("checkpoints", job)["counts"]["completed"] > before)
+
+    def add_input(self, name, text):
+        """A file of the table `words`, which no job sees half written."""
+        (self.dir / "words").mkdir(exist_ok=True)
+        (self.dir / "staged").write_text(text)
+        (self.dir / "staged").rename(self.dir / "words" / name)
+
+    def words(self):
+        """The definition of a table that monitors those files."""
+        return (f"CREATE TABLE words (word STRING) WITH ('connector' = 'filesystem', 'format' = 'csv', "
+                f"'path' = '{self.dir}/words', 'source.monitor-interval' = '100 ms');\n")
+
+    @contextlib.contextmanager
+    def query(self, name, script):
+        """Runs `holdfast sql`. Yields a function that returns the changes printed so far, such as `+I a 1`."""
+        (self.dir / f"{name}.sql").write_text(script)
+        printed = self.dir / f"{name}.json"
+
+        def changes():
+            lines = map(json.loads, printed.read_text().split("\n")[1:-1])
+            return [" ".join([line["kind"], *line["fields"]]) for line in lines]
+
+        words = [self.binary, "sql", "--output", "json", "-f", f"{name}.sql"]
+        with printed.open("w") as output, subprocess.Popen(words, cwd=self.dir, stdout=output) as client:
+            try:
+                yield changes
+            finally:
+                client.send_signal(signal.SIGINT)
+
     def await_checkpoint(self, job):
         completed = lambda: self.ask("checkpoints", job)["counts"]["completed"]
         before = completed()

@@ -5,6 +5,7 @@
 
 Needs Debian's chromium and Python's playwright. Leaves a picture of each view in the folder PICTURES.
 """
+import collections
 import contextlib
 import pathlib
 import re
@@ -53,6 +54,20 @@ def button(page, name):
 
 def shows(page, text, within="main"):
     expect(page.locator(within).first).to_contain_text(text)
+
+
+def run(page, script):
+    page.get_by_label("SQL script").fill(script)
+    page.keyboard.press("Control+Enter")
+
+
+def cells(page):
+    return page.get_by_role("region", name="Rows").first.get_by_role("cell")
+
+
+def numbers(last, rate=1_000_000):
+    return ("CREATE TABLE numbers (n INT) WITH ('connector' = 'datagen', 'fields.n.kind' = 'sequence', "
+            f"'fields.n.start' = '1', 'fields.n.end' = '{last}', 'rows-per-second' = '{rate}');\n")
 
 
 def drop(page, content):
@@ -119,8 +134,8 @@ def run_query(page):
                                          "SELECT MOD(n, 2) AS odd, COUNT(*) AS numbers FROM t GROUP BY MOD(n, 2);")
     page.keyboard.press("Control+Enter")
     shows(page, "2 rows, updating")
-    for numbers in ("300", "301"):
-        expect(page.get_by_role("cell", name=numbers, exact=True)).to_have_count(1)
+    for count in ("300", "301"):
+        expect(page.get_by_role("cell", name=count, exact=True)).to_have_count(1)
     picture(page, "run-updating")
     button(page, "Show changes")
     shows(page, "+U", "tbody")
@@ -254,13 +269,164 @@ def lifecycle(browser):
                 shows(phone, "Report of the update")
                 picture(phone, "phone-operations")
 
-            button(page, "Savepoint")
+            button(page, "Stop")
             page.get_by_label("Directory").fill(str(cluster.dir / "last"))
-            page.get_by_label("Stop the job with it").check()
-            button(page, "Take savepoint")
+            picture(page, "stop")
+            button(page, "Stop job")
             shows(page, "finished", ".heading .badge")
             assert list(cluster.dir.glob("last/savepoint-*/_metadata"))
             expect(page.get_by_role("button", name="Rescale", exact=True)).to_have_count(0)
+
+
+def ordered_results(page):
+    batch = "SET 'execution.runtime-mode' = 'batch';\nSET 'parallelism.default' = '2';\n"
+    run(page, batch + numbers(3000) + "SELECT n FROM numbers ORDER BY n DESC LIMIT 5;")
+    expect(cells(page)).to_have_text(["3000", "2999", "2998", "2997", "2996"])
+    shows(page, "finished", ".card .badge")
+
+    run(page, batch + numbers(3000) + "SELECT n FROM numbers ORDER BY n;")
+    shows(page, "3,000 rowsfinished", ".card")
+    expect(cells(page)).to_have_text([str(n) for n in range(1, 11)])
+    button(page, "Last")
+    expect(cells(page)).to_have_text([str(n) for n in range(2991, 3001)])
+    expect(page.locator(".card .notice")).to_have_count(0)
+    picture(page, "run-ordered")
+
+    run(page, batch + numbers(150_000) + "SELECT n FROM numbers ORDER BY n DESC;")
+    shows(page, "only the first 100,000 rows", ".card .notice")
+    expect(cells(page).first).to_have_text("150000")
+    button(page, "Last")
+    expect(cells(page).last).to_have_text("50001")
+    shows(page, re.compile("canceled|finished"), ".card .badge")
+
+
+def other_results(page, cluster):
+    tables = "CREATE TABLE t (n INT) WITH ('connector' = 'datagen', 'rows-per-second' = '20');\n" \
+             "CREATE TABLE nowhere (n INT) WITH ('connector' = 'blackhole');\n"
+    run(page, tables + "EXPLAIN SELECT n + 1 FROM t;")
+    shows(page, "Source: t", ".card > pre")
+    run(page, tables + "DESCRIBE t;")
+    expect(page.get_by_role("region", name="Result").get_by_role("cell").nth(1)).to_have_text("INT")
+    assert all(job["state"] in ("FINISHED", "CANCELED") for job in cluster.ask("jobs")["jobs"])
+
+    run(page, tables + "INSERT INTO nowhere SELECT n FROM t;\nSELECT n FROM t;\nSELECT -n FROM t;\nSHOW JOBS;")
+    expect(page.get_by_role("region", name="Rows")).to_have_count(2)
+    shows(page, "nowhere", "[aria-label=Result]")
+    shows(page, "running", "[aria-label=Jobs]")
+    linked = {target.get_attribute("href") for target in page.locator("main a[href^='#/jobs/']").all()}
+    running = {job["jid"] for job in cluster.ask("jobs")["jobs"] if job["state"] == "RUNNING"}
+    assert len(running) == 3 and linked == {f"#/jobs/{job}" for job in running}, linked
+    picture(page, "run-several")
+    return tables
+
+
+def scripts(browser):
+    """The page shows all that the command line prints of a script, and keeps the script."""
+    with Cluster(binary, "--coordinators", "1", "--workers", "1", "--slots", "4") as cluster, \
+            visit(browser, f"http://{cluster.leader()['rest']}/#/run") as page:
+        ordered_results(page)
+        tables = other_results(page, cluster)
+
+        mistake = tables + "SELECT price FROM t;"
+        page.get_by_label("SQL script").fill(mistake)
+        button(page, "Run")
+        expect(page.locator(".mistake .notice")).to_be_in_viewport(ratio=1)
+        page.screenshot(path=pictures / "run-mistake.png")
+        page.reload()
+        expect(page.get_by_label("SQL script")).to_have_value(mistake)
+
+        page.get_by_label("SQL script").fill("SET 'parallelism.defualt' = '2';\n" + tables + "INSERT INTO nowhere SELECT -n FROM t;")
+        warning = page.locator(".notice.warn", has_text="parallelism.defualt")
+        expect(warning).to_have_count(1)
+        button(page, "Run")
+        shows(page, "Submitted jobs")
+        expect(warning).to_be_in_viewport()
+
+        run(page, "SET 'parallelism.default' = '9';\n" + tables + "INSERT INTO nowhere SELECT n + 1 FROM t;\nSELECT n FROM t;")
+        for title in ("Submitted jobs", "Rows"):
+            card = page.locator(".card", has=page.get_by_role("heading", name=title, exact=True))
+            expect(card).to_contain_text("waits for slots: it needs 9")
+        picture(page, "run-warnings")
+
+
+def restarts(browser):
+    """A worker dies between two checkpoints of queries, and stays dead. No client shows a stale or a repeated row."""
+    def table_of(changes):
+        rows = collections.Counter()
+        for change in changes:
+            rows[change[3:]] += 1 if change[0] == "+" else -1
+        return {row: copies for row, copies in rows.items() if copies}
+
+    with Cluster(binary, "--coordinators", "1", "--workers", "2", "--slots", "6") as cluster:
+        cluster.add_input("1.csv", "a\nb\nc\n")
+        words = "SET 'execution.checkpointing.interval' = '1 h';\nSET 'parallelism.default' = '2';\n" + cluster.words()
+        counting = words + "SELECT word, COUNT(*) FROM words GROUP BY word;"
+        with visit(browser, f"http://{cluster.leader()['rest']}/#/run") as page, \
+                cluster.query("counts", counting) as counts, cluster.query("all", words + "SELECT word FROM words;") as printed:
+            def all_show(times):
+                rows = page.get_by_role("region", name="Rows").locator("tbody tr")
+                until(f"the page counts {times}", lambda: sorted(rows.all_text_contents()) == [f"{word}{times}" for word in "abc"])
+                until(f"the client counts {times}", lambda: table_of(counts()) == {f"{word} {times}": 1 for word in "abc"})
+                until(f"the client has each word {times} times", lambda: table_of(printed()) == dict.fromkeys("abc", times))
+
+            run(page, counting)
+            all_show(1)
+            jobs = [job["jid"] for job in cluster.ask("jobs")["jobs"]]
+            for job in jobs:
+                cluster.checkpoint(job)
+            cluster.add_input("2.csv", "a\nb\nc\n")
+            all_show(2)
+
+            worker = cluster.worker_of(jobs[0])
+            cluster.kill(worker)
+            shows(page, "has restarted from its last checkpoint", ".card .notice")
+            for job in jobs:
+                until("the job has read the second file again",
+                      lambda: (details := cluster.ask("job", job))["restarts"] and details["records-in"] == 6)
+            cluster.add_input("3.csv", "a\nb\nc\n")
+            until("the jobs have read the third file", lambda: all(cluster.ask("job", job)["records-in"] == 9 for job in jobs))
+            for job in jobs:
+                # It completes only when the client has all rows before it.
+                cluster.checkpoint(job)
+            all_show(3)
+            picture(page, "run-restarted")
+
+            link(page, "Cluster", "#bar")
+            lost = f"{worker['resource_id']} is lost"
+            shows(page, lost, ".problems")
+            assert lost in cluster.command("status")
+            picture(page, "worker-lost")
+
+
+def states(browser):
+    """A job's rows are those of all its attempts, and a blocked job is called so."""
+    with Cluster(binary, "--coordinators", "1", "--workers", "1", "--slots", "4") as cluster:
+        cluster.add_input("1.csv", "1\n2\n3\n4\n5\n")
+        job = cluster.submit(f"SET 'pipeline.name' = 'even';\nSET 'parallelism.default' = '2';\n{cluster.words()}"
+                             "CREATE TABLE nowhere (n INT) WITH ('connector' = 'blackhole');\n"
+                             "INSERT INTO nowhere SELECT CAST(word AS INT) FROM words WHERE MOD(CAST(word AS INT), 2) = 0;")
+        cluster.submit(SALES.format(name="sales").replace("default' = '2'", "default' = '1'"))
+        with visit(browser, f"http://{cluster.leader()['rest']}/#/jobs/{job}") as page:
+            def counts(rows_in, rows_out):
+                expect(page.locator(".facts li", has_text="rows in")).to_have_text(f"{rows_in} rows in")
+                expect(page.locator(".facts li", has_text=" out")).to_have_text(f"{rows_out} out")
+                details = cluster.ask("job", job)
+                assert (details["records-in"], details["records-out"]) == (rows_in, rows_out)
+
+            counts(5, 2)
+            for parallelism, text, expected in ((1, "6\n7\n8\n", (8, 4)), (3, "10\n", (9, 5))):
+                cluster.command("rescale", job, "-p", str(parallelism))
+                cluster.add_input(f"after-{parallelism}.csv", text)
+                counts(*expected)
+
+            cluster.add_input("wrong.csv", "2S00\n")
+            shows(page, "blocked", ".heading .badge")
+            picture(page, "job-blocked")
+            link(page, "Jobs", "#bar")
+            expect(page.locator("tbody tr")).to_have_count(2)
+            page.get_by_label("Filter jobs").fill("blocked")
+            expect(page.locator("tbody tr")).to_have_text([re.compile("^evenblocked")])
+            picture(page, "jobs-blocked")
 
 
 def small_and_dark(browser, cluster, job):
@@ -313,6 +479,12 @@ def large(browser):
             stays_small(page, "large-checkpoints")
 
 
+def stays_without_dialog(page):
+    for _ in range(2):
+        page.wait_for_event("response", lambda response: response.url.endswith("/v1/cluster"))
+    assert not page.locator("dialog").count(), "a refresh has opened a dialog"
+
+
 def locked(browser):
     """The token is asked for once, and a stronger one only when it is needed."""
     with Cluster(binary, "--secure", "--coordinators", "1", "--workers", "1", settings="web.cancel.enable: false\nweb.rescale.enable: false\n") as cluster:
@@ -335,12 +507,31 @@ def locked(browser):
             page.get_by_label("SQL script").fill(SALES.format(name="locked"))
             button(page, "Run")
             shows(page, "read-only", "dialog")
+            log_in("mistyped")
+            shows(page, "Invalid token", "dialog")
+            button(page, "Not now")
+            shows(page, "This token is read-only", ".mistake")
+            stays_without_dialog(page)
+            expect(page.locator("#banner")).to_be_empty()
+            expect(page.locator(".account .badge")).to_have_text("read-only")
+            picture(page, "read-only")
+            button(page, "Run")
             log_in(token("change"))
             shows(page, "running", ".heading .badge")
-            expect(page.get_by_role("button", name=re.compile("Cancel|Rescale"))).to_have_count(0)
+            expect(page.locator(".account .badge")).to_have_text("admin")
+            expect(page.get_by_role("button", name=re.compile("Cancel|Rescale|Stop"))).to_have_count(0)
             button(page, "Savepoint")
-            expect(page.get_by_label("Stop the job with it")).to_have_count(0)
             button(page, "Take savepoint")
+            shows(page, "Savepointcompleted", "tbody")
+
+            button(page, "Log out")
+            shows(page, "needs a token", "dialog")
+            assert page.evaluate("sessionStorage.length") == 0, "the token or the draft has stayed"
+            page.keyboard.press("Escape")
+            shows(page, "Log in", ".account")
+            stays_without_dialog(page)
+            button(page, "Log in")
+            log_in(token("look"))
             shows(page, "Savepointcompleted", "tbody")
 
     with Cluster(binary, "--coordinators", "1", "--workers", "0", settings="web.submit.enable: false\n") as cluster:
@@ -351,7 +542,7 @@ def locked(browser):
 
 pictures.mkdir(parents=True, exist_ok=True)
 with chromium() as browser:
-    for scenario in (failovers, lifecycle, large, locked):
+    for scenario in (failovers, lifecycle, scripts, restarts, states, large, locked):
         if scenario.__name__ in sys.argv[3:] or not sys.argv[3:]:
             print(scenario.__name__, flush=True)
             scenario(browser)
