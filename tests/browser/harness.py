@@ -99,6 +99,11 @@ class Cluster:
         with urllib.request.urlopen(request, timeout=TIMEOUT_S) as answer:
             return json.load(answer)["jobid"]
 
+    def jobs(self):
+        """All jobs, also queries."""
+        with urllib.request.urlopen(f"http://{self.leader()['rest']}/jobs/overview", timeout=TIMEOUT_S) as answer:
+            return json.load(answer)["jobs"]
+
     def operations(self, job):
         with urllib.request.urlopen(f"http://{self.leader()['rest']}/jobs/{job}/operations", timeout=TIMEOUT_S) as answer:
             return json.load(answer)["operations"]

@@ -307,14 +307,14 @@ def other_results(page, cluster):
     shows(page, "Source: t", ".card > pre")
     run(page, tables + "DESCRIBE t;")
     expect(page.get_by_role("region", name="Result").get_by_role("cell").nth(1)).to_have_text("INT")
-    assert all(job["state"] in ("FINISHED", "CANCELED") for job in cluster.ask("jobs")["jobs"])
+    assert all(job["state"] in ("FINISHED", "CANCELED") for job in cluster.jobs())
 
     run(page, tables + "INSERT INTO nowhere SELECT n FROM t;\nSELECT n FROM t;\nSELECT -n FROM t;\nSHOW JOBS;")
     expect(page.get_by_role("region", name="Rows")).to_have_count(2)
     shows(page, "nowhere", "[aria-label=Result]")
     shows(page, "running", "[aria-label=Jobs]")
     linked = {target.get_attribute("href") for target in page.locator("main a[href^='#/jobs/']").all()}
-    running = {job["jid"] for job in cluster.ask("jobs")["jobs"] if job["state"] == "RUNNING"}
+    running = {job["jid"] for job in cluster.jobs() if job["state"] == "RUNNING"}
     assert len(running) == 3 and linked == {f"#/jobs/{job}" for job in running}, linked
     picture(page, "run-several")
     return tables
@@ -371,7 +371,7 @@ def restarts(browser):
 
             run(page, counting)
             all_show(1)
-            jobs = [job["jid"] for job in cluster.ask("jobs")["jobs"]]
+            jobs = [job["jid"] for job in cluster.jobs()]
             for job in jobs:
                 cluster.checkpoint(job)
             cluster.add_input("2.csv", "a\nb\nc\n")
