@@ -54,6 +54,7 @@ pub struct ConnectorDescriptor {
     /// Prefixes of the options that decide what a source's positions mean.
     pub split_options: &'static [&'static str],
     /// The options whose edits need more than a restart, by the prefixes of their keys. The first prefix that fits counts.
+    /// One with `*` is a whole key, in which that stands for a column.
     pub option_roles: &'static [(&'static str, OptionRole)],
     /// What a source's splits are.
     pub splits: SplitKind,
@@ -181,8 +182,26 @@ impl ConnectorDescriptor {
     /// The role of the option with this key, if it has one.
     #[must_use]
     pub fn role_of(&self, key: &str) -> Option<OptionRole> {
-        let mut roles = self.option_roles.iter();
-        roles.find_map(|(prefix, role)| key.starts_with(*prefix).then_some(*role))
+        self.role_entry(key).map(|(_, role)| role)
+    }
+
+    /// Whether the option with this key has a role, and belongs to one column.
+    pub(crate) fn has_role_in_column(&self, key: &str) -> bool {
+        self.role_entry(key)
+            .is_some_and(|(pattern, _)| pattern.contains('*'))
+    }
+
+    fn role_entry(&self, key: &str) -> Option<(&'static str, OptionRole)> {
+        let fits = |pattern: &str| match pattern.split_once('*') {
+            Some((prefix, suffix)) => key
+                .strip_prefix(prefix)
+                .is_some_and(|rest| rest.ends_with(suffix)),
+            None => key.starts_with(pattern),
+        };
+        self.option_roles
+            .iter()
+            .copied()
+            .find(|(pattern, _)| fits(pattern))
     }
 }
 
@@ -284,8 +303,8 @@ impl JobGraph {
                 _ => continue,
             };
             table.descriptor = descriptor_of(registry, table);
-            if let Some(dead_letter) = table.dead_letter.as_mut().map(Arc::make_mut) {
-                dead_letter.descriptor = descriptor_of(registry, dead_letter);
+            for side_table in table.side_tables_mut() {
+                side_table.descriptor = descriptor_of(registry, side_table);
             }
         }
     }

@@ -24,6 +24,12 @@ impl OperatorNode {
 }
 
 impl JobGraph {
+    /// Whether it sets `table.exec.state.keep-after-end`.
+    pub(crate) fn keeps_state_after_end(&self) -> bool {
+        let settings = Configuration::from_pairs(&self.settings);
+        settings.is_ok_and(|settings| settings.get(&KEEP_STATE_AFTER_END).is_ok_and(|keeps| keeps))
+    }
+
     /// Whether its tasks announce that their inputs are exhausted, and store less after that.
     #[must_use]
     pub fn tracks_exhaustion(&self) -> bool {

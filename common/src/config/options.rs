@@ -198,7 +198,7 @@ options! {
     WATERMARK_INTERVAL: Duration = "pipeline.auto-watermark-interval", Some("200 ms"), Job, "Minimum time between two watermarks of a source.";
     IDLE_TIMEOUT: Duration = "table.exec.source.idle-timeout", Some("0 ms"), Job, "A source split without rows for this long is marked idle and no longer holds back the watermark; 0 turns this off.";
     STATE_TTL: Duration = "table.exec.state.ttl", Some("0 ms"), Job, "State TTL: how long GROUP BY, joins, Top-N, deduplication and upserts keep state that has not changed; 0 keeps it forever. Windows and interval joins clean up their own state.";
-    KEEP_STATE_AFTER_END: bool = "table.exec.state.keep-after-end", Some("false"), Job, "Whether joins and the final checkpoint keep the state that only rows after the end of a bounded input could need, as after an update that moves that end.";
+    KEEP_STATE_AFTER_END: bool = "table.exec.state.keep-after-end", Some("false"), Job, "Whether joins and the final checkpoint keep the state that only rows after the end of a bounded input could need, as after an update that moves that end. Set it before that input ends.";
     MINI_BATCH: bool = "table.exec.mini-batch.enabled", Some("false"), Job, "GROUP BY buffers rows, and emits one change for each group of a mini-batch. Requires `allow-latency` and `size`.";
     MINI_BATCH_LATENCY: Duration = "table.exec.mini-batch.allow-latency", Some("0 ms"), Job, "Longest time that a row waits in a mini-batch.";
     MINI_BATCH_SIZE: i64 = "table.exec.mini-batch.size", Some("-1"), Job, "Maximum number of rows in one subtask's mini-batch.";

@@ -26,7 +26,12 @@ impl ConnectorFactory for DatagenFactory {
             &ConnectorDescriptor {
                 is_source: true,
                 split_options: &["scan.splits"],
-                option_roles: &[("number-of-rows", OptionRole::End)],
+                option_roles: &[
+                    ("number-of-rows", OptionRole::End),
+                    // The length of a sequence limits the rows too.
+                    ("fields.*.start", OptionRole::End),
+                    ("fields.*.end", OptionRole::End),
+                ],
                 ..ConnectorDescriptor::new("datagen")
             }
         }

@@ -476,3 +476,13 @@ fn a_source_that_is_kept_alive_continues_after_its_stop() {
     rows.sort();
     assert_eq!(rows, read_rescaled(&rest, 1, 1, 0, 1000));
 }
+
+#[test]
+fn the_range_of_a_sequence_decides_where_datagen_ends() {
+    use holdfast_base::factory::ConnectorFactory;
+    use holdfast_dataflow::descriptor::OptionRole::End;
+    let role = |key| crate::datagen::DatagenFactory.descriptor().role_of(key);
+    let ends = ["fields.id.start", "fields.id.end", "fields.r.id.end"];
+    assert_eq!(ends.map(role), [Some(End); 3]);
+    assert_eq!(["fields.end.max", "fields.end", "seed"].map(role), [None; 3]);
+}

@@ -35,6 +35,8 @@ pub(super) struct Matcher<'a> {
     /// With the form of lineage that [`TracedPlan::rules`] name.
     pub stored: JobDescription,
     pub plan: TracedPlan<'a>,
+    /// The description of that plan, whose operators have the same indexes.
+    pub planned: JobDescription,
     pub decisions: Decisions,
     /// Branches that also lead to an operator which must not get the rows again.
     pub shared_branches: BTreeSet<(usize, usize)>,
@@ -73,6 +75,7 @@ impl<'a> Matcher<'a> {
             shared_branches: BTreeSet::new(),
             planned_sinks: ReachedSinks::of(&description),
             stored_sinks: ReachedSinks::of(stored),
+            planned: description,
         };
         loop {
             matcher.decide_all();

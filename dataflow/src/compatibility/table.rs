@@ -84,7 +84,9 @@ impl TableIdentity {
         let own = role_options(table);
         let is_edited = |key: &&String| {
             let values = own.get(*key).zip(former.get(*key));
+            // Release 0.5.0 has not stored the options of columns, and an added sequence gives a source no further rows.
             table.descriptor.role_of(key) == Some(role)
+                && (former.contains_key(*key) || !table.descriptor.has_role_in_column(key))
                 && values.is_none_or(|(own, former)| own != former && own.is_disjoint(former))
         };
         own.keys()

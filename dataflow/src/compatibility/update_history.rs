@@ -4,7 +4,7 @@
 
 use super::decision::{OperatorDecision, StartState};
 use super::matching::Matcher;
-use super::{ColumnType, StateDescription, TableIdentity};
+use super::{ColumnType, JobDescription, OperatorDescription, StateDescription, TableIdentity};
 use crate::operator::OperatorSpec;
 use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, BTreeSet};
@@ -39,6 +39,33 @@ pub(super) struct OperatorHistory {
     /// See [`super::JobDescription::corrected_uids`].
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     is_corrected: bool,
+    /// What its state may lack because of earlier plans, beyond what its description says.
+    #[serde(skip_serializing_if = "UnstoredState::is_empty")]
+    unstored: UnstoredState,
+}
+
+/// The state that an operator may not have stored after the end of an input ([`crate::ended_inputs`]).
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub(super) struct UnstoredState {
+    /// See [`OperatorDescription::closing_inputs`].
+    pub closing_inputs: BTreeSet<usize>,
+    /// See [`OperatorDescription::is_omitted`].
+    pub is_omitted: bool,
+}
+
+impl UnstoredState {
+    /// Of an operator of `job`, under its plan and all earlier ones.
+    pub fn of(job: &JobDescription, operator: &OperatorDescription) -> Self {
+        let mut unstored = job.history.of_operator(&operator.uid).unstored;
+        unstored.closing_inputs.extend(&operator.closing_inputs);
+        unstored.is_omitted |= operator.is_omitted;
+        unstored
+    }
+
+    pub fn is_empty(&self) -> bool {
+        *self == Self::default()
+    }
 }
 
 impl AddedIn {
@@ -88,6 +115,16 @@ impl UpdateHistory {
 
     pub(super) fn of_operator(&self, uid: &str) -> OperatorHistory {
         self.operators.get(uid).cloned().unwrap_or_default()
+    }
+
+    /// The report has a loss for an operator's [`UnstoredState`], so later updates do not report it again.
+    pub(super) fn forget_unstored(&mut self, uid: &str) {
+        if let Some(operator) = self.operators.get_mut(uid) {
+            operator.unstored = UnstoredState::default();
+            if *operator == OperatorHistory::default() {
+                self.operators.remove(uid);
+            }
+        }
     }
 
     /// Whether an earlier script has written this table.
@@ -160,6 +197,17 @@ impl Matcher<'_> {
                 history.has_expired = earlier.has_expired || had_other_ttl;
                 history.removed_locations =
                     &(&earlier.removed_locations | &locations(former)) - &locations(own);
+            }
+            if let Some(stored) = kept {
+                let unstored = UnstoredState::of(&self.stored, &self.stored.operators[stored]);
+                let closing = unstored.closing_inputs.iter();
+                history.unstored = UnstoredState {
+                    closing_inputs: closing
+                        .map(|input| input ^ usize::from(decision.is_swapped))
+                        .filter(|input| !self.planned.operators[*index].closing_inputs.contains(input))
+                        .collect(),
+                    is_omitted: unstored.is_omitted,
+                };
             }
             // A sink's table keeps its rows in any case, but only a kept origin retracts them.
             let keeps_rows = match operator.spec {

@@ -68,8 +68,8 @@ impl InputEnds {
         }
         let message = format!(
             "{} has got rows after the end of their input, and has not kept the state that they need, so its results will be \
-             incomplete; start the job again with `--reset-state`, and set 'table.exec.state.keep-after-end' if its input may \
-             go on after its end",
+             incomplete; update the job with `--reset-state`, which reads all input again. \
+             'table.exec.state.keep-after-end' prevents this only if it is set before the input ends",
             self.label
         );
         let occurrence = format!("{} input {input}", self.uid);

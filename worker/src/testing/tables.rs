@@ -327,6 +327,7 @@ impl ConnectorRegistry for TestConnectors {
                     ("scan.startup.specific-offsets", OptionRole::Offsets),
                     ("scan.startup.", OptionRole::Start),
                     ("scan.bounded.", OptionRole::End),
+                    ("fields.*.end", OptionRole::End),
                 ],
                 ..ConnectorDescriptor::new("kafka")
             },

@@ -1,7 +1,7 @@
 //! The state that a job does without after the end of an input, and the edits that would need it.
 
 use crate::{TABLES, feed, output, restart, started, summary};
-use holdfast_dataflow::compatibility::{CompareOptions, JobDescription, compare_with};
+use holdfast_dataflow::compatibility::{CompareOptions, JobDescription, StateReport, compare_with};
 use holdfast_worker::testing::tables::fold;
 use holdfast_worker::testing::{TestBackend, TestHarness};
 
@@ -184,6 +184,71 @@ fn an_update_that_reopens_an_input_is_a_loss() {
     assert_eq!(
         report(TOPICS, TOPICS, &reset),
         "Source: r starts empty, Join kept!"
+    );
+}
+
+/// The report of each update, as a job goes through these scripts.
+fn reports(scripts: &[String]) -> Vec<StateReport> {
+    let mut job = TestHarness::new("", 0);
+    job.record_plan_level().unwrap();
+    let mut stored = JobDescription::of(&job.plan(&scripts[0]).unwrap());
+    let mut reports = Vec::new();
+    for script in &scripts[1..] {
+        let planned = job.plan(script).unwrap();
+        let decoded = JobDescription::decode(&stored.encode()).unwrap();
+        let comparison = compare_with(&decoded, &planned, false, &CompareOptions::default());
+        stored = JobDescription::of(&planned).after_mapping(&comparison.mapping.encode());
+        reports.push(comparison.report);
+    }
+    reports
+}
+
+fn note_of_join(report: &StateReport) -> &str {
+    let join = report.entries.iter().find(|entry| entry.operator == "Join");
+    join.unwrap().note.as_deref().unwrap_or_default()
+}
+
+#[test]
+fn keeping_state_after_the_end_of_an_input_hides_no_later_loss() {
+    let keeping = |end: u32| format!("{KEEP}{}", TOPICS.replace("= '1'", &format!("= '{end}'")));
+    let swapped = |end: u32| keeping(end).replace("l JOIN v", "v JOIN l");
+    let reports = reports(&[TOPICS.to_owned(), keeping(1), swapped(1), swapped(2), swapped(3)]);
+    assert_eq!(
+        Vec::from_iter(reports.iter().map(summary)),
+        ["", "", "Join kept!", ""]
+    );
+    assert!(note_of_join(&reports[0]).contains("does not bring them back"));
+    assert_eq!(
+        note_of_join(&reports[2]),
+        "if its left input has reached its former end, it has not stored the later rows of its right input, so further rows \
+         miss those partners; --reset-state reads all input again; 'table.exec.state.keep-after-end' prevents this loss only \
+         if it is set before the input ends"
+    );
+}
+
+#[test]
+fn a_lower_n_before_a_join_is_reported_as_a_correction() {
+    let top = |n: u32| {
+        let ranked = format!("FROM r QUALIFY ROW_NUMBER() OVER (PARTITION BY k ORDER BY b DESC) <= {n};");
+        TOPICS.replace("FROM r;", &ranked)
+    };
+    let report = reports(&[top(3), top(2)]).remove(0);
+    assert_eq!(summary(&report), "Join kept!");
+    let note = note_of_join(&report);
+    assert!(
+        note.contains("so the correction of that input does not reach their results"),
+        "{note}"
+    );
+    assert!(!note.contains("further rows"), "{note}");
+}
+
+#[test]
+fn a_longer_sequence_reopens_an_input() {
+    let until = |end: u32| TOPICS.replace("= '1'", &format!("= '1', 'fields.k.end' = '{end}'"));
+    let reports = reports(&[TOPICS.to_owned(), until(5), until(5), until(9)]);
+    assert_eq!(
+        Vec::from_iter(reports.iter().map(summary)),
+        ["", "", "Join kept!"]
     );
 }
 
