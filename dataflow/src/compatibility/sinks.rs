@@ -8,7 +8,7 @@ use super::matching::Matcher;
 use super::{InputDescription, PathDescription, StateEntry, StatePart, table};
 use crate::descriptor::{OptionRole, SinkKind};
 use crate::graph::TableSpec;
-use crate::operator::OperatorSpec;
+use crate::operator::{ChangelogRole, OperatorSpec};
 use crate::retractions::RetractionRule;
 
 const STALE_ROWS: &str = "rows that were written before stay in the table, and will never be retracted";
@@ -18,6 +18,7 @@ const MISSED_ROWS: &str =
 const MISSED_RETRACTIONS: &str =
     "an earlier script has written its table, which has missed the retractions since then";
 const EMPTIED_COLUMN: &str = "a column gets its values from an aggregate or column that starts empty";
+const INCOMPLETE_VIEW: &str = "it shares a view whose stored rows lack a column or aggregate that it reads";
 const HELD_ROWS: &str = "the table will not get the rows that its former input still holds";
 const ADDED_COLUMNS: &str = "rows that were written before lack the new values until they change";
 const ONLY_NEW_ROWS: &str = "it gets only the rows that come from now on";
@@ -147,12 +148,41 @@ impl Matcher<'_> {
         for route in &own.routes[0] {
             self.add_route(route, effects);
         }
+        let has_table = table.descriptor.sink != Some(SinkKind::Discard);
+        effects.lose_if(has_table && self.shares_incomplete_view(own), INCOMPLETE_VIEW);
         let mut identity = own.details.table.iter();
         if identity.any(|identity| self.stored.history.has_written(identity)) {
             let has_retractions = own.routes[0].iter().any(|route| route.path.changes);
             effects.lose_if(effects.is_filled && !table::takes_upserts(table), REPEATED_ROWS);
             effects.lose_if(has_retractions, MISSED_RETRACTIONS);
         }
+    }
+
+    /// Whether a new sink reads a part that starts empty, from an operator that an older sink reads too. It would get NULL for
+    /// the stored rows. As a loss, this makes [`super::RuleSearch`] plan the job without shared views.
+    fn shares_incomplete_view(&self, sink: &TracedOperator) -> bool {
+        let mut values = sink.routes[0].iter().flat_map(|route| &route.parts);
+        let is_shared = |(&index, decision): (&usize, &OperatorDecision)| {
+            let operator = self.plan.nodes[index].operator;
+            // The report has a loss of its own for a copy of a table, unless a snapshot fills the column.
+            let is_table = operator.table().is_some()
+                || matches!(
+                    operator.spec.semantics().changelog,
+                    ChangelogRole::Normalizes { .. }
+                );
+            let has_older_sink = |stored: usize| {
+                let mut sinks = self.planned_sinks.from(index);
+                sinks.any(|other| self.stored_sinks.reaches(stored, other))
+            };
+            !is_table
+                && decision.start == StartState::Kept
+                && decision.layout.iter().flatten().any(Option::is_none)
+                && self.planned_sinks.reaches(index, &sink.details)
+                && decision.stored.is_some_and(has_older_sink)
+        };
+        self.planned.rules().shared_views
+            && values.any(|value| value.is_added)
+            && self.decisions.iter().any(is_shared)
     }
 
     /// The sink is to have all rows of a route.

@@ -95,6 +95,25 @@ fn an_added_sink_that_needs_dropped_rows_gets_operators_of_its_own() {
 }
 
 #[test]
+fn an_added_sink_gets_no_null_for_a_column_that_the_stored_rows_lack() {
+    let other = "o2 SELECT 'other', x FROM pairs";
+    let (mut job, stored) = joining(&[ALL]);
+    assert_eq!(
+        losses(&job, &stored, &[ALL, "o2 SELECT 'other', a FROM pairs"]),
+        0
+    );
+    assert_eq!(losses(&job, &stored, &[ALL, other]), 1);
+    job.settings
+        .set(PLAN_DISABLED_RULES.info.key, "shared-views")
+        .unwrap();
+    update(&mut job, &stored, &[ALL, other]);
+    assert_eq!(
+        output(&mut job, "t: 1 10 20 0; u: 1 4 new"),
+        "+I all 10, +I all 10, +I all 10, +I other 4"
+    );
+}
+
+#[test]
 fn an_added_sink_with_a_filter_is_backfilled_from_the_view() {
     let all = "o1 SELECT CAST(k AS STRING), n FROM totals";
     let mut job = started(&script(&[all]), 0);
