@@ -33,6 +33,10 @@ impl ExprNumbers {
         self.numbers.get(expr).copied()
     }
 
+    pub(crate) fn exprs(&self) -> &[Expr] {
+        &self.exprs
+    }
+
     pub(crate) fn into_exprs(self) -> Vec<Expr> {
         self.exprs
     }

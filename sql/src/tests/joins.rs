@@ -126,6 +126,25 @@ fn filters_reach_the_inputs_that_they_are_implied_for() {
 }
 
 #[test]
+fn a_join_by_many_keys_gets_the_filters_of_exactly_the_equal_ones() {
+    let columns = Vec::from_iter((0..1000).map(|n| format!("c{n} INT"))).join(", ");
+    let tables = ["l", "r"].map(|name| format!("CREATE TABLE {name} ({columns}) WITH ('connector' = 'x');"));
+    let query = "SELECT c0 FROM l NATURAL JOIN r WHERE l.c7 = r.c200 AND l.c7 > 5 AND l.c100 < 9";
+    let plan = plan_with(&[], &(tables.concat() + query));
+    let mut vertices = plan.split("\n\n");
+    let right = vertices.find(|vertex| vertex.contains("  Source r ")).unwrap();
+    let (_, filter) = right.split_once(" where(").unwrap();
+    for implied in ["(c7 > 5)", "(c200 > 5)", "(c100 < 9)"] {
+        assert!(filter.contains(implied), "{implied}: {filter}");
+    }
+    assert_eq!(
+        filter.matches(" > 5").count() + filter.matches(" < 9").count(),
+        3,
+        "{filter}"
+    );
+}
+
+#[test]
 fn a_plan_that_needs_no_rewrite_stays_as_it_is() {
     for query in [
         "SELECT * FROM a, c, b WHERE a.k = c.k AND b.k = c.x AND a.x > 1 AND a.x < b.x",
