@@ -98,7 +98,7 @@ async fn run(command: &CliCommand) -> Result<Exit, CliError> {
         CliCommand::Key(command) => commands::key::key(command).await,
         CliCommand::Run(args) => commands::run::run(args).await,
         CliCommand::Sql(args) => commands::sql::sql(args).await,
-        CliCommand::Jobs(target) => jobs::jobs(target).await,
+        CliCommand::Jobs(args) => jobs::jobs(args).await,
         CliCommand::Job(args) => jobs::job(args).await,
         CliCommand::Cancel(args) => lifecycle::cancel(args).await,
         CliCommand::Update(args) => lifecycle::update(args).await,

@@ -190,6 +190,8 @@ pub struct RecoverArgs {
 /// The arguments of `members`.
 #[derive(Debug, Subcommand)]
 pub enum MembersCommand {
+    /// List the coordinators with their roles and addresses
+    List(ClusterTarget),
     /// Add a coordinator that is already running with an empty data directory
     Add {
         /// Its id

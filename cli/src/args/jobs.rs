@@ -50,6 +50,17 @@ pub struct SqlArgs {
     pub target: ClusterTarget,
 }
 
+/// The arguments of `jobs`.
+#[derive(Debug, Args)]
+pub struct ListJobsArgs {
+    /// Also list the SELECTs that have ended; JSON always has them
+    #[arg(long, short)]
+    pub all: bool,
+    /// Which cluster
+    #[command(flatten)]
+    pub target: ClusterTarget,
+}
+
 /// The arguments of commands on one job.
 #[derive(Debug, Args)]
 pub struct JobArgs {
@@ -70,6 +81,9 @@ pub struct ShowJobArgs {
     /// Show its restarts, updates, rescales and leader changes, with their phases and costs
     #[arg(long)]
     pub timeline: bool,
+    /// Show a line for each subtask with its worker, instead of one for each vertex
+    #[arg(long, conflicts_with = "timeline")]
+    pub subtasks: bool,
 }
 
 /// The arguments of `checkpoints`.

@@ -83,7 +83,7 @@ pub enum CliCommand {
     Sql(SqlArgs),
     /// List jobs
     #[command(alias = "list")]
-    Jobs(ClusterTarget),
+    Jobs(ListJobsArgs),
     /// Show a job
     Job(ShowJobArgs),
     /// Cancel a job
@@ -123,7 +123,7 @@ pub enum CliCommand {
     Top(TopArgs),
     /// Print or follow the log of a job, a process or the whole cluster
     Logs(LogsArgs),
-    /// Add, replace or remove coordinators, or transfer leadership
+    /// List, add, replace or remove coordinators, or transfer leadership
     #[command(subcommand)]
     Members(MembersCommand),
     /// List blocked workers, block one so that its jobs move, or unblock it

@@ -1,7 +1,7 @@
 //! `jobs`, `job`, `cancel`, `checkpoints`, `exceptions`.
 
 use super::show;
-use crate::args::{CheckpointsArgs, CheckpointsCommand, ClusterTarget, JobArgs, OutputFormat, ShowJobArgs};
+use crate::args::{CheckpointsArgs, CheckpointsCommand, JobArgs, ListJobsArgs, OutputFormat, ShowJobArgs};
 use crate::client::resolve::resolve;
 use crate::client::{connect, operation};
 use crate::error::CliError;
@@ -11,38 +11,54 @@ use crate::output::{
 };
 use holdfast_local::exit::Exit;
 use holdfast_rest::model::{
-    CheckpointInfo, CheckpointStatistics, JobDetails, JobExceptions, JobsOverview, StandbyInfo,
-    is_terminal_state,
+    CheckpointInfo, CheckpointStatistics, JobDetails, JobExceptions, JobSummary, JobsOverview, StandbyInfo,
+    TaskRates, is_terminal_state,
 };
+use std::collections::BTreeSet;
 use std::fmt::Write;
 
-pub async fn jobs(args: &ClusterTarget) -> Result<Exit, CliError> {
-    let client = connect::connect(args)?;
-    show(&client, args, "/v1/jobs/overview", |answer: &JobsOverview| {
-        if answer.jobs.is_empty() {
-            return "no jobs\n".to_owned();
-        }
-        let mut table =
-            TerminalTable::new(&["JOB", "NAME", "STATE", "STARTED", "DURATION", "TASKS", "RESTARTS"]);
-        let mut jobs: Vec<_> = answer.jobs.iter().collect();
-        jobs.sort_by_key(|j| std::cmp::Reverse(j.start_time));
-        for job in jobs {
-            table.row([
-                job.jid.clone(),
-                shortened(&job.name, 32),
-                job.state.clone(),
-                timestamp_or_dash(job.start_time),
-                span(u64::try_from(job.duration).unwrap_or(0)),
-                job.tasks.get("total").copied().unwrap_or(0).to_string(),
-                job.restarts.to_string(),
-            ]);
-        }
-        table.render(colours())
-    })
-    .await
+/// The workers that the summary of a job names.
+const WORKERS_SHOWN: usize = 6;
+
+pub async fn jobs(ListJobsArgs { all, target }: &ListJobsArgs) -> Result<Exit, CliError> {
+    let client = connect::connect(target)?;
+    let text = |answer: &JobsOverview| job_table(&answer.jobs, *all);
+    show(&client, target, "/v1/jobs/overview", text).await
 }
 
-pub async fn job(ShowJobArgs { job: args, timeline }: &ShowJobArgs) -> Result<Exit, CliError> {
+fn job_table(jobs: &[JobSummary], has_ended_queries: bool) -> String {
+    let is_shown = |job: &&JobSummary| has_ended_queries || !job.query || !is_terminal_state(&job.state);
+    let mut shown: Vec<&JobSummary> = jobs.iter().filter(is_shown).collect();
+    shown.sort_by_key(|job| std::cmp::Reverse(job.start_time));
+    let mut table = TerminalTable::new(&["JOB", "NAME", "STATE", "STARTED", "DURATION", "TASKS", "RESTARTS"]);
+    for job in &shown {
+        table.row([
+            job.jid.clone(),
+            shortened(&job.name, 32),
+            job.state.clone(),
+            timestamp_or_dash(job.start_time),
+            span(u64::try_from(job.duration).unwrap_or(0)),
+            job.tasks.get("total").copied().unwrap_or(0).to_string(),
+            job.restarts.to_string(),
+        ]);
+    }
+    let text = match shown.is_empty() {
+        true => "no jobs\n".to_owned(),
+        false => table.render(colours()),
+    };
+    match jobs.len() - shown.len() {
+        0 => text,
+        hidden => format!("{text}--all also lists {}\n", plural(hidden, "ended SELECT")),
+    }
+}
+
+pub async fn job(
+    ShowJobArgs {
+        job: args,
+        timeline,
+        subtasks,
+    }: &ShowJobArgs,
+) -> Result<Exit, CliError> {
     let client = connect::connect(&args.target)?;
     let id = resolve(&client, &args.id).await?;
     if *timeline {
@@ -58,11 +74,21 @@ pub async fn job(ShowJobArgs { job: args, timeline }: &ShowJobArgs) -> Result<Ex
         OutputFormat::Table => operation::list(&client, &id).await?,
         OutputFormat::Json => Vec::new(),
     };
-    let text = |job: &JobDetails| details(job) + &operation::table(&operations);
+    let tasks = if *subtasks { subtask_table } else { vertex_table };
+    let text = |job: &JobDetails| {
+        let (note, sizes) = (partial_aggregates_note(job), state_sizes(job));
+        format!(
+            "{}\n{}{note}{sizes}{}",
+            summary(job),
+            tasks(job),
+            operation::table(&operations)
+        )
+    };
     show(&client, &args.target, &format!("/v1/jobs/{id}"), text).await
 }
 
-fn details(job: &JobDetails) -> String {
+/// What the job does, and everything that needs attention.
+fn summary(job: &JobDetails) -> String {
     let state = if colours() {
         coloured(&job.state)
     } else {
@@ -92,6 +118,7 @@ fn details(job: &JobDetails) -> String {
         counted(job.records_out, "row"),
         watermark(job.current_watermark),
     );
+    text.push_str(&placement(job));
     if let Some(blocked) = &job.blocked {
         let since = timestamp_or_dash(i64::try_from(blocked.since).unwrap_or(-1));
         let error = for_terminal(&blocked.error);
@@ -124,8 +151,54 @@ fn details(job: &JobDetails) -> String {
         None => "",
     });
     text.extend(job.standbys.iter().map(standby_line));
-    text.push_str(&row_warnings::lines(&job.row_warnings, usize::MAX));
-    text.push('\n');
+    text + &row_warnings::lines(&job.row_warnings, usize::MAX)
+}
+
+fn placement(job: &JobDetails) -> String {
+    let subtasks = job.vertices.iter().flat_map(|vertex| &vertex.subtasks);
+    let names = subtasks.map(|subtask| subtask.taskmanager_id.as_str());
+    let workers: BTreeSet<&str> = names.filter(|name| !name.is_empty()).collect();
+    let shown = Vec::from_iter(workers.iter().copied().take(WORKERS_SHOWN)).join(", ");
+    let place = match workers.len() {
+        0 => String::new(),
+        1..=WORKERS_SHOWN => format!(" on {shown}"),
+        all => format!(" on {shown} and {} more", all - WORKERS_SHOWN),
+    };
+    for_terminal(&format!("parallelism {}{place}", job.parallelism))
+}
+
+/// The times are those of the subtask that has the most, so that a mean hides no skew.
+fn vertex_table(job: &JobDetails) -> String {
+    let mut table = TerminalTable::new(&[
+        "VERTEX",
+        "SUBTASKS",
+        "STATE",
+        "ROWS IN",
+        "ROWS OUT",
+        "WATERMARK",
+        "BUSY",
+        "BACKPR.",
+    ]);
+    for vertex in &job.vertices {
+        let most = |time: fn(TaskRates) -> f64| {
+            let rates = vertex.subtasks.iter().filter_map(|subtask| subtask.rates);
+            time_share(rates.map(time).reduce(f64::max))
+        };
+        table.row([
+            shortened(&vertex.name, 48),
+            vertex.parallelism.to_string(),
+            vertex.status.clone(),
+            count(vertex.metrics.read_records),
+            count(vertex.metrics.write_records),
+            watermark(vertex.current_watermark),
+            most(|rates| rates.busy_time),
+            most(|rates| rates.backpressured_time),
+        ]);
+    }
+    table.render(colours())
+}
+
+fn subtask_table(job: &JobDetails) -> String {
     let mut table = TerminalTable::new(&[
         "VERTEX",
         "SUBTASK",
@@ -154,8 +227,7 @@ fn details(job: &JobDetails) -> String {
             ]);
         }
     }
-    text.push_str(&table.render(colours()));
-    text + &partial_aggregates_note(job) + &state_sizes(job)
+    table.render(colours())
 }
 
 /// Explains why an aggregation has fewer rows in than its input has rows out, which otherwise looks like a loss.
@@ -375,4 +447,45 @@ fn exception_text(answer: &JobExceptions) -> String {
         text.push_str("(older exceptions were truncated)\n");
     }
     text
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn listed(name: &str, state: &str, query: bool) -> JobSummary {
+        JobSummary {
+            jid: "0".repeat(32),
+            name: name.to_owned(),
+            job_type: "STREAMING".to_owned(),
+            state: state.to_owned(),
+            start_time: 0,
+            end_time: -1,
+            duration: 0,
+            last_modification: 0,
+            tasks: Default::default(),
+            pending_operators: 0,
+            attempt: 1,
+            restarts: 0,
+            query,
+        }
+    }
+
+    #[test]
+    fn only_ended_queries_need_the_flag() {
+        let jobs = [
+            listed("deployed", "CANCELED", false),
+            listed("open", "RUNNING", true),
+            listed("over", "FINISHED", true),
+        ];
+        let names = |text: &str| jobs.each_ref().map(|job| text.contains(&job.name));
+        let usual = job_table(&jobs, false);
+        assert_eq!(names(&usual), [true, true, false]);
+        assert!(usual.ends_with("--all also lists 1 ended SELECT\n"), "{usual}");
+        assert_eq!(names(&job_table(&jobs, true)), [true; 3]);
+        assert_eq!(
+            job_table(&jobs[2..], false),
+            "no jobs\n--all also lists 1 ended SELECT\n"
+        );
+    }
 }

@@ -14,9 +14,10 @@ const DEADLINE: Duration = Duration::from_secs(90);
 /// How long a request is retried while a coordinator does not respond or has not caught up.
 const RETRY_FOR: Duration = Duration::from_secs(10);
 
-/// `members add`, `replace`, `remove`, `transfer`.
+/// `members list`, `add`, `replace`, `remove`, `transfer`.
 pub async fn members(command: &MembersCommand) -> Result<Exit, CliError> {
     match command {
+        MembersCommand::List(target) => super::status::coordinators(target).await,
         MembersCommand::Add {
             id,
             addr,

@@ -1,7 +1,7 @@
 //! `status`: leader, members, workers, slots and problems, as any coordinator knows them, with or without a leader.
 
 use super::problems::{self, ReportedProblem};
-use crate::args::{OutputFormat, StatusArgs};
+use crate::args::{ClusterTarget, OutputFormat, StatusArgs};
 use crate::client::connect;
 use crate::error::CliError;
 use crate::output::console::{print, print_json};
@@ -65,6 +65,48 @@ pub async fn status(StatusArgs { check, target: args }: &StatusArgs) -> Result<E
     })
 }
 
+/// `members list`: the part of the status that has the coordinators.
+pub async fn coordinators(target: &ClusterTarget) -> Result<Exit, CliError> {
+    let value: Value = connect::connect(target)?.cluster().await?;
+    let cluster: ClusterInfo = serde_json::from_value(value)
+        .map_err(|e| CliError::failed(e).context("unexpected response to /v1/cluster"))?;
+    match target.output {
+        OutputFormat::Json => print_json(&json!({ "coordinators": cluster.coordinators }))?,
+        OutputFormat::Table => print(&coordinator_table(&cluster)),
+    }
+    Ok(Exit::Ok)
+}
+
+fn coordinator_table(cluster: &ClusterInfo) -> String {
+    let mut table = TerminalTable::new(&[
+        "COORDINATOR",
+        "ROLE",
+        "RPC",
+        "REST",
+        "LAST LOG",
+        "APPLIED",
+        "READY",
+        "VERSION",
+    ]);
+    for member in &cluster.coordinators {
+        table.row([
+            member.id.to_string(),
+            match member.responding {
+                Some(false) => "unreachable".to_owned(),
+                _ if cluster.leader.is_none() && member.role == "leader" => "no quorum".to_owned(),
+                _ => member.role.clone(),
+            },
+            member.rpc.clone(),
+            member.rest.clone(),
+            or_dash(member.last_log),
+            or_dash(member.applied),
+            or_dash(member.ready.map(|is_ready| if is_ready { "yes" } else { "no" })),
+            or_dash(member.version.as_deref()),
+        ]);
+    }
+    table.render(colours())
+}
+
 fn zookeeper_text(info: &ZooKeeperInfo) -> String {
     let connections = info.servers.iter().map(|server| server.connections).sum();
     let watches = info.servers.iter().map(|server| server.watches).sum();
@@ -125,33 +167,7 @@ fn text(cluster: &ClusterInfo, blocks: &[BlockInfo]) -> String {
         );
     }
     text.push('\n');
-    let mut table = TerminalTable::new(&[
-        "COORDINATOR",
-        "ROLE",
-        "RPC",
-        "REST",
-        "LAST LOG",
-        "APPLIED",
-        "READY",
-        "VERSION",
-    ]);
-    for member in &cluster.coordinators {
-        table.row([
-            member.id.to_string(),
-            match member.responding {
-                Some(false) => "unreachable".to_owned(),
-                _ if cluster.leader.is_none() && member.role == "leader" => "no quorum".to_owned(),
-                _ => member.role.clone(),
-            },
-            member.rpc.clone(),
-            member.rest.clone(),
-            or_dash(member.last_log),
-            or_dash(member.applied),
-            or_dash(member.ready.map(|is_ready| if is_ready { "yes" } else { "no" })),
-            or_dash(member.version.as_deref()),
-        ]);
-    }
-    text.push_str(&table.render(colours()));
+    text.push_str(&coordinator_table(cluster));
     for certificate in &cluster.certificates {
         let end = chrono::DateTime::from_timestamp_millis(certificate.expires_ms.cast_signed());
         let _ = match &certificate.warning {

@@ -33,6 +33,8 @@ fn run_follows_a_job_and_commands_show_it() {
         for args in [
             vec!["jobs"],
             vec!["job", &id],
+            vec!["job", &id, "--subtasks"],
+            vec!["members", "list"],
             vec!["checkpoints", &id],
             vec!["exceptions", &id],
             vec!["status"],

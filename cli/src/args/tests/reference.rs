@@ -29,7 +29,8 @@ fn page() -> String {
     // Only a built argument knows whether it has a value.
     root.build();
     let mut text = INTRODUCTION.to_owned();
-    text += &table(root.find_subcommand("jobs").unwrap(), &[]);
+    let members = root.find_subcommand("members").unwrap();
+    text += &table(members.find_subcommand("list").unwrap(), &[]);
     for (heading, names) in GROUPS {
         writeln!(text, "\n## {heading}").unwrap();
         for name in *names {
