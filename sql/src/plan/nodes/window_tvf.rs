@@ -78,8 +78,28 @@ impl LogicalWindowTvf {
             line: self.line(),
             column: span.start.column.try_into().unwrap_or(0),
         });
-        Err(no_time_attribute(name, field, pos))
+        if !has_join_that_ends_event_time(&self.input) {
+            return Err(no_time_attribute(name, field, pos));
+        }
+        Err(PlanError::new(
+            pos,
+            format!(
+                "{name} needs a time attribute, but '{}' is a plain {} after a regular join: use a temporal or lookup \
+                 join (FOR SYSTEM_TIME AS OF) or an interval join, which keep time attributes, or join after the window",
+                field.name(),
+                types::name(field.data_type())
+            ),
+        ))
     }
+}
+
+/// Whether a plan has no event time, and a regular join in it has received one.
+fn has_join_that_ends_event_time(rows: &LogicalPlan) -> bool {
+    let has_rowtime = |rows: &LogicalPlan| crate::plan::time_attributes(rows).rowtime.contains(&true);
+    let is_join = crate::plan::downcast::<super::join::LogicalJoin>(rows).is_some();
+    let mut inputs = rows.inputs().into_iter();
+    !has_rowtime(rows)
+        && inputs.any(|input| is_join && has_rowtime(input) || has_join_that_ends_event_time(input))
 }
 
 /// The error for the window function `name` over a column that is not a time attribute.
