@@ -84,6 +84,7 @@ pub struct Rejections {
     policy: RejectionPolicy,
     /// Added to the reason of a row that blocks its sink.
     advice: &'static str,
+    record_remedy: OnceLock<&'static str>,
     redact: OnceLock<Redact>,
     earlier_failures: OnceLock<Vec<String>>,
     awaits_checkpoint: AtomicBool,
@@ -136,6 +137,17 @@ impl Rejections {
     /// Has secrets removed from every reason. Only the first call counts.
     pub fn redact_with(&self, redact: Redact) {
         self.redact.get_or_init(|| redact);
+    }
+
+    /// A source says how a user gets past one of its records on which the job fails. Only the first call counts.
+    pub fn set_record_remedy(&self, remedy: &'static str) {
+        self.record_remedy.get_or_init(|| remedy);
+    }
+
+    /// See [`Self::set_record_remedy`].
+    #[must_use]
+    pub fn record_remedy(&self) -> Option<&'static str> {
+        self.record_remedy.get().copied()
     }
 
     /// Sets [`Self::earlier_failures`]. Only the first call counts.

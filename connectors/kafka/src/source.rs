@@ -300,6 +300,9 @@ impl Source for KafkaSource {
         context: SourceContext,
         restored: Vec<SplitState>,
     ) -> Result<Box<dyn SourceReader>, ConnectorError> {
+        context.rejections.set_record_remedy(
+            "if the record is wrong, delete the records of its partition up to this one, and no later one",
+        );
         let snapshot_warning = self.snapshot_risk.warning(&context, !restored.is_empty());
         let rows = RowAssembler::new(
             &self.layout,

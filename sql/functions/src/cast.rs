@@ -317,7 +317,7 @@ fn read<T>(
         let value = f(if keeps_spaces { text } else { text.trim() });
         if value.is_none() && !is_try {
             return Err(FunctionError::InvalidArgument(format!(
-                "cannot cast '{text}' to {}",
+                "cannot cast '{text}' to {}, for which TRY_CAST returns NULL",
                 types::name(to)
             )));
         }

@@ -101,6 +101,7 @@ pub const CASES: &[Case] = &[
     field("INT", "<5", &["<5"]),
     field("INT", "1,2,3", &["1,2,3"]),
     field("INT", "#12", &["#12"]),
+    field("INT", "2S00", &["2S00"]),
     field("INT", "0x1F", &["0x1F"]),
     field("DECIMAL(10, 2)", "B88=", &["B88="]),
     json("DOUBLE", r#"{"value":"B88="}"#, &["B88="]),

@@ -61,6 +61,15 @@ fn advice_gives_the_right_value() {
 }
 
 #[test]
+fn advice_for_a_csv_file_names_no_writer_of_json() {
+    let message = message(CASES.iter().find(|case| case.input == b"2S00").unwrap());
+    assert!(
+        message.contains("2S00") && !message.contains("Debezium"),
+        "{message}"
+    );
+}
+
+#[test]
 fn all_advice_has_a_case() {
     let messages: Vec<String> = CASES.iter().map(message).collect();
     let sources = literals::sources();

@@ -70,9 +70,16 @@ fn a_job_stands_still_without_output_and_goes_on_when_the_file_is_corrected() {
             Ok(details(cluster, &job)?.get("standstill").cloned())
         })?;
         let error = standstill["error"].as_str().context("an error")?;
-        for named in ["2S00", "numbers.csv, line 2501", "script line"] {
+        for named in [
+            "2S00",
+            "numbers.csv, line 2501",
+            "script line",
+            "TRY_CAST",
+            "correct it in its file",
+        ] {
             ensure!(error.contains(named), "{error}");
         }
+        ensure!(!standstill.to_string().contains("Kafka"), "{standstill}");
         let problems = cluster.rest().get("/v1/problems", SOON)?.to_string();
         ensure!(problems.contains("job-blocked"), "{problems}");
         let (printed, restarts) = (

@@ -164,6 +164,8 @@ pub struct OperatorError {
     row: Option<u32>,
     /// A dead-letter table would have taken that record.
     is_skippable: bool,
+    /// How its source gets past it.
+    record_remedy: Option<&'static str>,
 }
 
 impl OperatorError {
@@ -263,6 +265,17 @@ impl OperatorError {
         Self { is_skippable, ..self }
     }
 
+    /// Advises how the source gets past the record at fault, if one is.
+    #[must_use]
+    pub fn with_record_remedy(self, remedy: Option<&'static str>) -> Self {
+        let record_remedy =
+            remedy.filter(|_| self.kind == ErrorKind::Permanent && self.failed_record().is_some());
+        Self {
+            record_remedy,
+            ..self
+        }
+    }
+
     /// Names the row at fault, in the last batch that the operator was given.
     #[must_use]
     pub(super) fn at_row(self, row: usize) -> Self {
@@ -314,6 +327,9 @@ impl fmt::Display for OperatorError {
         if let Some(origin) = &self.origin {
             write!(f, " (input: {origin})")?;
         }
+        if let Some(remedy) = self.record_remedy {
+            write!(f, "; {remedy}")?;
+        }
         match self.is_skippable {
             true => write!(
                 f,
@@ -341,6 +357,7 @@ impl From<OperatorFailure> for OperatorError {
             undecoded_record: None,
             row: None,
             is_skippable: false,
+            record_remedy: None,
         }
     }
 }
@@ -398,6 +415,21 @@ mod tests {
         ] {
             assert_eq!(LossId::named_in(&error.to_string()), None);
         }
+    }
+
+    #[test]
+    fn only_the_error_of_one_record_has_the_remedy_of_its_source() {
+        let advised = |error: OperatorError| error.with_record_remedy(Some("correct the record")).to_string();
+        let of_source =
+            |text: &str| OperatorError::connector("the source failed", ConnectorError::data(text.to_owned()));
+        assert_eq!(
+            advised(of_source("line 2 is bad").of_undecoded_record("line 2".to_owned())),
+            "the source failed: line 2 is bad; correct the record"
+        );
+        assert_eq!(
+            advised(of_source("the slot is in use")),
+            "the source failed: the slot is in use"
+        );
     }
 
     #[test]

@@ -296,6 +296,9 @@ impl Source for FileSource {
         mut context: SourceContext,
         restored: Vec<SplitState>,
     ) -> Result<Box<dyn SourceReader>, ConnectorError> {
+        context
+            .rejections
+            .set_record_remedy("if the record is wrong, correct it in its file");
         if self.format.changelog() != Changelog::Append {
             if context.subtask > 0 {
                 return Ok(Box::new(EmptyReader));

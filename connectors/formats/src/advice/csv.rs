@@ -34,7 +34,7 @@ pub(crate) fn of_value(
         let literal = super::literal(&String::from_utf8_lossy(text));
         return reason.with_advice(format_args!("'csv.null-literal' = {literal} reads it as NULL"));
     }
-    match super::of_value(&column.name, column.data_type(), text) {
+    match super::of_value(super::ValueSyntax::Csv, &column.name, column.data_type(), text) {
         Some(advice) if !shown.is_empty() => reason.with_advice(advice),
         _ => reason,
     }

@@ -15,8 +15,21 @@ pub(crate) use number::base64_number;
 
 use arrow::datatypes::DataType;
 
+/// The format of a value, which decides who may have written it.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum ValueSyntax {
+    Csv,
+    /// Debezium and Kafka Connect write it too.
+    Json,
+}
+
 /// Advice for `text`, which is not a valid value of `column`'s type.
-pub(crate) fn of_value(column: &str, data_type: &DataType, text: &[u8]) -> Option<String> {
+pub(crate) fn of_value(
+    syntax: ValueSyntax,
+    column: &str,
+    data_type: &DataType,
+    text: &[u8],
+) -> Option<String> {
     let text = std::str::from_utf8(text).ok()?.trim();
     let column = identifier(column);
     Some(match data_type {
@@ -36,7 +49,7 @@ pub(crate) fn of_value(column: &str, data_type: &DataType, text: &[u8]) -> Optio
         }
         DataType::Date32 | DataType::Timestamp(..) => time::of_date(&column, data_type, text),
         DataType::Time32(_) | DataType::Time64(_) => time::of_time(&column, text),
-        numeric if numeric.is_numeric() => number::of_number(&column, data_type, text),
+        numeric if numeric.is_numeric() => number::of_number(syntax, &column, data_type, text),
         _ => declare("STRING"),
     })
 }

@@ -1,6 +1,6 @@
 //! Advice for a text that is not a valid number of its column's type. Pure.
 
-use super::{convert, declare, literal};
+use super::{ValueSyntax, convert, declare, literal};
 use crate::builder::column::sql_name;
 use arrow::datatypes::DataType;
 use base64::Engine as _;
@@ -28,7 +28,7 @@ pub(crate) fn base64_number(text: &[u8]) -> Option<Vec<u8>> {
     (!is_padded).then_some(bytes)
 }
 
-pub(super) fn of_number(column: &str, data_type: &DataType, text: &str) -> String {
+pub(super) fn of_number(syntax: ValueSyntax, column: &str, data_type: &DataType, text: &str) -> String {
     let unsigned = text.strip_prefix(['-', '+']).unwrap_or(text);
     if matches!(unsigned, "NaN" | "Infinity") {
         return format!("only floating-point types have this value: {}", declare("DOUBLE"));
@@ -50,7 +50,7 @@ pub(super) fn of_number(column: &str, data_type: &DataType, text: &str) -> Strin
     if let Some(advice) = Spelling::of(column, text).and_then(|spelling| spelling.advice(data_type)) {
         return advice;
     }
-    match base64_number(text.as_bytes()) {
+    match base64_number(text.as_bytes()).filter(|_| syntax == ValueSyntax::Json) {
         Some(_) => format!(
             "it may be a decimal in base64, which Debezium writes unless it runs with decimal.handling.mode=string \
              or the message has its schema; to get the text, {}",

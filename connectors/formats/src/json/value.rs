@@ -136,7 +136,9 @@ fn advised(column: &ColumnBuilder, text: &[u8], reason: DecodeError) -> DecodeEr
              set 'json.decimal.handling.mode' = 'precise'"
         );
     }
-    match advice::of_value(&column.name, column.data_type(), text).filter(|_| !is_empty) {
+    match advice::of_value(advice::ValueSyntax::Json, &column.name, column.data_type(), text)
+        .filter(|_| !is_empty)
+    {
         Some(advice) => reason.with_advice(advice),
         None => reason,
     }

@@ -8,9 +8,9 @@ use holdfast_machine::blocked::BlockReason;
 use holdfast_machine::state::{Job, JobFailure, JobStatus};
 use holdfast_rest::model::BlockedInfo;
 
-const DRY_RUN_ADVICE: &str = "it keeps its checkpoint, writes nothing, and resumes automatically if the error goes away. If the \
-     error names no remedy and one input record is the cause, correct or remove it (in Kafka, delete the records up to \
-     that one, and no later one), or use TRY_CAST for a value that cannot be converted";
+/// The log has only the error's text. So the worker, which knows the error's kind and its connector, writes the remedy there.
+const DRY_RUN_ADVICE: &str =
+    "it keeps its checkpoint, writes nothing, and resumes automatically once the cause of the error is gone";
 const LOSS_DURING_UPGRADE_ADVICE: &str = "it keeps its checkpoint and writes nothing. To go on with this loss, finish the \
      upgrade with `holdfast features enable`, and run `holdfast accept` with the job";
 const HELD_ROW_ADVICE: &str = "the sink retries every few seconds and repeats no other row; the job resumes automatically once the target \

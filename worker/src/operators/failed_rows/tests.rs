@@ -265,7 +265,8 @@ fn the_dead_letter_table_of_the_sinks_serves_a_source_without_one() {
         job.start(1, HEAP).unwrap();
         job.finish().ok()
     };
-    let letter = "+I o {\"s\":\"x\"} operator 'Calc' (script line 4): cannot evaluate CAST(s AS INT): cannot cast 'x' to INT";
+    let letter = "+I o {\"s\":\"x\"} operator 'Calc' (script line 4): cannot evaluate CAST(s AS INT): cannot cast 'x' to INT, \
+                  for which TRY_CAST returns NULL";
     assert_eq!(script(&format!(", {DEAD_LETTERS}")).unwrap(), [letter]);
     assert_eq!(script(""), None);
 }

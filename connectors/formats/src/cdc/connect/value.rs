@@ -128,7 +128,12 @@ pub(crate) fn put_decimal(column: &mut ColumnBuilder, bytes: &[u8], scale: i32) 
     }
     let digits = plain_digits(number, scale);
     column.text(digits.as_bytes(), Leniency::Sql).map_err(|reason| {
-        match crate::advice::of_value(&column.name, column.data_type(), digits.as_bytes()) {
+        match crate::advice::of_value(
+            crate::advice::ValueSyntax::Json,
+            &column.name,
+            column.data_type(),
+            digits.as_bytes(),
+        ) {
             Some(advice) => reason.with_advice(advice),
             None => reason,
         }
