@@ -1,5 +1,6 @@
-//! The columns of a dead-letter table. A table declares those that it wants, by name and in any order.
+//! The columns of a dead-letter or late-rows table. A table declares those that it wants, by name and in any order.
 
+use crate::late_rows::LATE_ROWS_TABLE;
 use crate::rejection::Rejected;
 use arrow::array::{Array, ArrayRef, BinaryArray, StringArray, TimestampMillisecondArray};
 use arrow::datatypes::{DataType, Field, SchemaRef};
@@ -11,6 +12,56 @@ use std::sync::Arc;
 
 /// The option of a source or sink table that names its dead-letter table.
 pub const DEAD_LETTER_TABLE: &str = "dead-letter.table";
+
+/// A kind of table that takes the rows which a job sets aside. All kinds have the same columns and the same writer.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum SideOutput {
+    DeadLetters,
+    LateRows,
+}
+
+impl SideOutput {
+    pub const ALL: [Self; 2] = [Self::DeadLetters, Self::LateRows];
+
+    /// The table option that names such a table.
+    #[must_use]
+    pub fn option(self) -> &'static str {
+        match self {
+            Self::DeadLetters => DEAD_LETTER_TABLE,
+            Self::LateRows => LATE_ROWS_TABLE,
+        }
+    }
+
+    /// The word before "table" in messages.
+    #[must_use]
+    pub fn name(self) -> &'static str {
+        match self {
+            Self::DeadLetters => "dead-letter",
+            Self::LateRows => "late-rows",
+        }
+    }
+
+    /// Checkpoints store it.
+    fn uid_suffix(self) -> &'static str {
+        match self {
+            Self::DeadLetters => "-rejected",
+            Self::LateRows => "-late",
+        }
+    }
+
+    /// The uid of the writer that the operator with this uid has.
+    #[must_use]
+    pub fn uid(self, operator: &str) -> String {
+        format!("{operator}{}", self.uid_suffix())
+    }
+
+    /// The uid of the operator to which a writer belongs.
+    #[must_use]
+    pub fn operator_of(writer: &str) -> &str {
+        let stripped = |kind: Self| writer.strip_suffix(kind.uid_suffix());
+        Self::ALL.into_iter().find_map(stripped).unwrap_or(writer)
+    }
+}
 
 /// The columns with their types, for messages.
 const COLUMNS: &str = "table_name STRING, origin STRING, reason STRING, record_key STRING or BYTES, record_value STRING or \
@@ -39,30 +90,32 @@ pub fn row_as_json(rows: &RecordBatch, row: usize) -> String {
     Value::Object(members.collect()).to_string()
 }
 
-/// Checks a column of a dead-letter table. The error says what is possible.
+/// Checks a column of a table of this kind. The error says what is possible.
 ///
 /// # Errors
 /// If its name or its type is not one of a dead letter's.
-pub fn check_column(field: &Field) -> Result<(), ArrowError> {
-    column(field, "", &[], 0).map(drop)
+pub fn check_column(kind: SideOutput, field: &Field) -> Result<(), ArrowError> {
+    column(kind, field, "", &[], 0).map(drop)
 }
 
-/// Dead letters of the table `table_name` as rows of a dead-letter table.
+/// Dead letters of the table `table_name` as rows of a table of this kind.
 ///
 /// # Errors
 /// As [`check_column`].
 pub fn rows(
+    kind: SideOutput,
     schema: &SchemaRef,
     table_name: &str,
     letters: &[DeadLetter],
     now_ms: i64,
 ) -> Result<RecordBatch, ArrowError> {
     let columns = schema.fields().iter();
-    let columns = columns.map(|field| column(field, table_name, letters, now_ms));
+    let columns = columns.map(|field| column(kind, field, table_name, letters, now_ms));
     RecordBatch::try_new(Arc::clone(schema), columns.collect::<Result<_, _>>()?)
 }
 
 fn column(
+    kind: SideOutput,
     field: &Field,
     table_name: &str,
     letters: &[DeadLetter],
@@ -94,8 +147,9 @@ fn column(
         }
         (name, _) => {
             return Err(ArrowError::SchemaError(format!(
-                "column '{name}' is not supported in a dead-letter table; declare any of: {COLUMNS}. record_key \
-                 and record_value may be NULL"
+                "column '{name}' is not supported in a {} table; declare any of: {COLUMNS}. record_key \
+                 and record_value may be NULL",
+                kind.name()
             )));
         }
     })

@@ -4,6 +4,7 @@
 //! attempt must have the same. Over versions they may differ; then the graph takes over its operators' uids
 //! ([`crate::adopt`]).
 
+use crate::dead_letter::SideOutput;
 use crate::descriptor::ConnectorDescriptor;
 use crate::failed_rows::FailedRowRule;
 use crate::guarantee::SinkGuarantee;
@@ -100,7 +101,7 @@ impl OperatorNode {
         let own = self.table().and_then(|table| table.dead_letter.as_deref());
         let of_failed_rows = self.failed_rows.as_ref().filter(|rule| rule.has_writer);
         let table = own.or(of_failed_rows.map(|rule| &*rule.dead_letter_table))?;
-        Some((format!("{}-rejected", self.uid), table))
+        Some((SideOutput::DeadLetters.uid(&self.uid), table))
     }
 }
 
@@ -170,12 +171,29 @@ pub struct TableSpec {
     pub lengths: BTreeMap<String, u64>,
     /// The table that takes the records which this one rejects ([`crate::dead_letter`]).
     pub dead_letter: Option<Arc<TableSpec>>,
+    /// For a source: the table that takes its late rows ([`crate::late_rows`]).
+    pub late_rows: Option<Arc<TableSpec>>,
     /// For a sink: the job's `table.local-time-zone`.
     pub zone: crate::zone::Zone,
     /// For a sink: a digest of the filters that its INSERT has after a stateful operator, and that the planner may have pushed
     /// below it; empty without any. Then the ids of its held filters ([`crate::compatibility::with_held_filters`]). Not part of
     /// the fingerprint.
     pub late_filters: String,
+}
+
+impl TableSpec {
+    /// The dead-letter and late-rows tables that it names.
+    pub fn side_tables(&self) -> impl Iterator<Item = &Self> {
+        self.dead_letter.iter().chain(&self.late_rows).map(Arc::as_ref)
+    }
+
+    /// The same, to change them.
+    pub fn side_tables_mut(&mut self) -> impl Iterator<Item = &mut Self> {
+        self.dead_letter
+            .iter_mut()
+            .chain(&mut self.late_rows)
+            .map(Arc::make_mut)
+    }
 }
 
 /// The name of the table that generates the row numbers of a `VALUES` clause.
@@ -220,6 +238,7 @@ impl Default for TableSpec {
             metadata: BTreeMap::new(),
             lengths: BTreeMap::new(),
             dead_letter: None,
+            late_rows: None,
             leftover: None,
             zone: crate::zone::Zone::UTC,
             late_filters: String::new(),
@@ -342,14 +361,28 @@ impl JobGraph {
             .collect()
     }
 
-    /// Every table that is written, with the uid of its committables: the sinks, then the dead-letter tables.
+    /// The dead-letter and late-rows tables that a vertex writes, each with the uid of its committables.
+    pub fn side_sinks<'a>(
+        &'a self,
+        vertex: &'a Vertex,
+    ) -> impl Iterator<Item = (SideOutput, String, &'a TableSpec)> {
+        let of_kind = |kind: SideOutput| move |(uid, table): (String, &'a TableSpec)| (kind, uid, table);
+        let dead_letters = vertex.chain.iter().filter_map(OperatorNode::dead_letter_sink);
+        let late_rows = self.late_rows_sink(vertex).map(of_kind(SideOutput::LateRows));
+        dead_letters
+            .map(of_kind(SideOutput::DeadLetters))
+            .chain(late_rows)
+    }
+
+    /// Every table that is written, with the uid of its committables: the sinks, then the dead-letter and late-rows tables.
     pub fn sinks(&self) -> impl Iterator<Item = (String, &TableSpec)> {
-        let nodes = || self.vertices.iter().flat_map(|v| &v.chain);
-        let sinks = nodes().filter_map(|node| match &node.spec {
+        let nodes = self.vertices.iter().flat_map(|v| &v.chain);
+        let sinks = nodes.filter_map(|node| match &node.spec {
             OperatorSpec::Sink(table) => Some((node.uid.clone(), table)),
             _ => None,
         });
-        sinks.chain(nodes().filter_map(OperatorNode::dead_letter_sink))
+        let beside = self.vertices.iter().flat_map(|vertex| self.side_sinks(vertex));
+        sinks.chain(beside.map(|(_, uid, table)| (uid, table)))
     }
 
     /// All calls of user-defined functions, in the order of the operators.

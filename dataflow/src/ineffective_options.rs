@@ -214,7 +214,7 @@ impl JobGraph {
                 OperatorSpec::Sink(table) => table,
                 _ => continue,
             };
-            for table in std::iter::once(table).chain(table.dead_letter.as_deref()) {
+            for table in std::iter::once(table).chain(table.side_tables()) {
                 let options = registry.ineffective_options(table).into_iter();
                 let options = options.filter(|option| option.is_refused);
                 refused.extend(options.map(|option| (table.name.as_str(), option)));

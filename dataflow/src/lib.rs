@@ -18,6 +18,7 @@ pub mod graph;
 pub mod guarantee;
 pub mod identity;
 pub mod ineffective_options;
+pub mod late_rows;
 pub mod loss;
 pub mod nested;
 pub mod operator;

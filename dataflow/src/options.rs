@@ -5,13 +5,15 @@ use crate::connector::ConnectorError;
 use crate::dead_letter::DEAD_LETTER_TABLE;
 use crate::graph::{SCAN_PARALLELISM, SINK_PARALLELISM, TableSpec};
 use crate::ineffective_options::{IneffectiveOption, NoEffectCause};
+use crate::late_rows::LATE_ROWS_TABLE;
 use crate::watermark_alignment;
 use holdfast_common::config::ConfigValue;
 
 /// Options that the planner reads.
-pub(crate) const COMMON_KEYS: [&str; 7] = [
+pub(crate) const COMMON_KEYS: [&str; 8] = [
     "connector",
     DEAD_LETTER_TABLE,
+    LATE_ROWS_TABLE,
     SCAN_PARALLELISM,
     SINK_PARALLELISM,
     watermark_alignment::GROUP,

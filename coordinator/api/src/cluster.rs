@@ -3,7 +3,7 @@
 use super::forward::FORWARDED;
 use super::results::collecting;
 use super::routing::asks_for_stale;
-use super::view::{cluster as cluster_views, problems as problem_views, progress, stalls};
+use super::view::{bottleneck, cluster as cluster_views, problems as problem_views, progress, stalls};
 use super::{Api, ApiSnapshot, ApiState, leader_view, outdated_plans, process_problems, readiness};
 use axum::Json;
 use axum::extract::{RawQuery, State};
@@ -109,6 +109,13 @@ pub(super) async fn current_problems(api: &Api, moment: &ApiSnapshot) -> Vec<Pro
                 job,
                 &graph,
             ));
+        }
+        let is_back_pressure = |problem: &&mut ProblemInfo| {
+            problem.kind == bottleneck::BACK_PRESSURE && problem.jid == Some(job.id.to_string())
+        };
+        if let Some(problem) = found.iter_mut().find(is_back_pressure) {
+            let graph = api.graph(job).await;
+            problem.advice = bottleneck::advice(moment.cluster_snapshot(), job, graph.as_deref());
         }
         if progress::has_slow_checkpoint(moment.cluster_snapshot(), job) {
             let graph = api.graph(job).await;

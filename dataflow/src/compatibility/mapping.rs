@@ -2,6 +2,7 @@
 
 use super::values::digest;
 use super::{ColumnType, SourceEdits, StatePart, UpdateHistory};
+use crate::dead_letter::SideOutput;
 use crate::graph::{JobGraph, OperatorNode};
 use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, BTreeSet};
@@ -201,10 +202,10 @@ impl StateMapping {
     }
 
     /// The uid under which the new plan commits what the checkpoint lists under this one, if it has that sink or
-    /// dead-letter table.
+    /// [`SideOutput`].
     #[must_use]
     pub fn sink_uid(&self, stored: &str) -> Option<String> {
-        let operator = stored.strip_suffix("-rejected").unwrap_or(stored);
+        let operator = SideOutput::operator_of(stored);
         let mut operators = self.operators.iter();
         let (uid, _) = operators.find(|(_, mapping)| mapping.from.as_deref() == Some(operator))?;
         Some(format!("{uid}{}", &stored[operator.len()..]))
@@ -213,7 +214,7 @@ impl StateMapping {
     /// The reverse of [`Self::sink_uid`].
     #[must_use]
     pub fn stored_sink_uid(&self, planned: &str) -> Option<String> {
-        let operator = planned.strip_suffix("-rejected").unwrap_or(planned);
+        let operator = SideOutput::operator_of(planned);
         let stored = self.operators.get(operator)?.from.as_deref()?;
         Some(format!("{stored}{}", &planned[operator.len()..]))
     }

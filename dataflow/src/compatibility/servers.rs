@@ -16,18 +16,19 @@ pub fn replaces_server(former: &JobGraph, updated: &JobGraph) -> bool {
 
 fn servers(graph: &JobGraph) -> BTreeSet<ServerOptions<'_>> {
     let nodes = graph.vertices.iter().flat_map(|vertex| &vertex.chain);
-    let tables = nodes.flat_map(tables_of);
+    let beside = graph.vertices.iter().flat_map(|vertex| graph.side_sinks(vertex));
+    let tables = nodes
+        .filter_map(table_of)
+        .chain(beside.map(|(_, _, table)| table));
     let servers = tables.map(|table| server_options(table.descriptor, &table.options));
     servers.filter(|options| !options.is_empty()).collect()
 }
 
-fn tables_of(node: &OperatorNode) -> impl Iterator<Item = &TableSpec> {
-    let own = match &node.spec {
+fn table_of(node: &OperatorNode) -> Option<&TableSpec> {
+    match &node.spec {
         OperatorSpec::LookupJoin(lookup) => Some(&lookup.table),
         _ => node.table(),
-    };
-    let dead_letters = node.dead_letter_sink().map(|(_, table)| table);
-    own.into_iter().chain(dead_letters)
+    }
 }
 
 fn server_options<'a>(

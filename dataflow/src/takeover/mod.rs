@@ -126,9 +126,7 @@ fn mute(table: &mut TableSpec) {
     table.precedes_held_sink = false;
     // A replication slot of this name is still Flink's.
     table.leftover = None;
-    if let Some(dead_letter) = &mut table.dead_letter {
-        mute(Arc::make_mut(dead_letter));
-    }
+    table.side_tables_mut().for_each(mute);
 }
 
 impl JobGraph {

@@ -325,6 +325,9 @@ pub struct TaskReport {
     /// Of a sink: the changes that wait for a checkpoint to complete. A source that waits before a failed record counts that.
     #[prost(uint64, tag = "100")]
     pub held_changes: u64,
+    /// The watermark delay that would have kept its late rows (dataflow/src/late_rows.rs); 0 without any.
+    #[prost(uint64, tag = "150")]
+    pub required_delay_ms: u64,
     /// Of the job's first subtask: the totals of the checkpoint that the attempt has restored.
     #[prost(message, optional, tag = "140")]
     pub restored_rows: ::core::option::Option<super::super::snapshot::v1::RowTotals>,

@@ -21,6 +21,9 @@ pub struct SubtaskState {
     /// version 3 runs, version 4 objects with splits.
     #[prost(uint32, tag = "7")]
     pub version: u32,
+    /// The watermark delay that would have kept its late rows (dataflow/src/late_rows.rs). Absent up to release 0.5.0.
+    #[prost(uint64, tag = "150")]
+    pub required_delay_ms: u64,
 }
 /// One kind of event that a task noticed: what, how often, and its first case.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]

@@ -192,7 +192,7 @@ impl Catalog {
             None => Arc::clone(table),
         };
         table.check_connector()?;
-        self.with_dead_letter_table(self.with_descriptors(table)?)
+        self.with_side_tables(self.with_descriptors(table)?)
     }
 
     /// Whether a table may be right although no connector takes its own options.

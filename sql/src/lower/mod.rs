@@ -20,6 +20,7 @@ mod reads;
 mod retractions;
 mod rewrite;
 mod scan_filter;
+mod side_tables;
 mod sink;
 mod slots;
 mod time_precision;
@@ -246,7 +247,7 @@ pub(crate) fn lower(
     graph.attach_other_writers();
     let may_hold = config.get(&options::SINK_HOLD).map_err(PlanError::config)?;
     graph.attach_guarantees(registry, may_hold);
-    check_dead_letter_tables(&graph, registry)?;
+    side_tables::check(&graph, registry)?;
     graph.attach_cut().map_err(|reason| {
         PlanError::of_kind(PlanErrorKind::Configuration, Pos::default(), reason.to_string()).caused_by(reason)
     })?;
@@ -281,23 +282,6 @@ fn sharing_options(
 fn has_join(plan: &LogicalPlan) -> bool {
     let is_join = |node: &LogicalPlan| Ok(crate::plan::downcast::<LogicalJoin>(node).is_some());
     plan.exists(is_join).unwrap_or(true)
-}
-
-/// Their connectors accept them as sinks.
-fn check_dead_letter_tables(graph: &JobGraph, registry: &dyn ConnectorRegistry) -> Result<()> {
-    for node in graph.vertices.iter().flat_map(|vertex| &vertex.chain) {
-        if let Some((_, table)) = node.dead_letter_sink() {
-            let line = node.lines.first().copied().unwrap_or_default();
-            let kind = PlanErrorKind::InvalidSink {
-                table: table.name.clone(),
-            };
-            registry.sink(table).map_err(|error| {
-                PlanError::of_kind(kind, Pos { line, column: 1 }, format!("dead-letter {error}"))
-                    .caused_by(error)
-            })?;
-        }
-    }
-    Ok(())
 }
 
 /// As Flink names a job that has no name, cut to what the log takes.

@@ -62,6 +62,7 @@ mod kafka_offsets;
 mod kafka_security;
 mod kerberos;
 mod kill_everything;
+mod late_rows;
 mod leader_kill;
 mod leader_sigterm;
 mod lifecycle_commands;

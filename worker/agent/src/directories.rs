@@ -118,7 +118,7 @@ impl AttemptDirectories {
     }
 }
 
-/// Checks and marks the directories that the sinks and dead-letter tables of `vertices` write. It blocks.
+/// Checks and marks the directories that the sinks, dead-letter and late-rows tables of `vertices` write. It blocks.
 pub(crate) fn claim(
     job: JobId,
     command: &Deploy,
@@ -132,12 +132,12 @@ pub(crate) fn claim(
         .filter(|vertex| vertices.contains(&vertex.id));
     let mut paths = BTreeSet::new();
     let mut sinks = BTreeSet::new();
-    for node in here.flat_map(|vertex| &vertex.chain) {
-        let own = node
-            .table()
-            .filter(|_| matches!(node.spec, OperatorSpec::Sink(_)))
-            .map(|table| (node.uid.clone(), table));
-        for (uid, table) in own.into_iter().chain(node.dead_letter_sink()) {
+    for vertex in here {
+        let own = vertex.chain.iter().filter_map(|node| match &node.spec {
+            OperatorSpec::Sink(table) => Some((node.uid.clone(), table)),
+            _ => None,
+        });
+        for (uid, table) in own.chain(graph.side_sinks(vertex).map(|(_, uid, table)| (uid, table))) {
             // The engine reports an invalid table.
             if let Some(path) = registry
                 .sink(table)

@@ -3,6 +3,7 @@
 
 mod chain;
 mod channels;
+mod late_rows;
 mod later;
 mod turns;
 
@@ -118,6 +119,7 @@ struct TaskBuilder<'a> {
     /// Whether the tasks tell the sinks when the attempt's replay ends.
     tracks_replay: bool,
     watermark_demand: WatermarkDemand,
+    late_row_plan: late_rows::LateRowPlan,
     /// Silence after which a peer is gone.
     heartbeat_timeout: Duration,
     debloating: Option<Debloating>,
@@ -148,6 +150,7 @@ pub fn build(deployment: &Deployment, env: &BuildEnvironment) -> Result<BuiltTas
         tracks_replay: deployment.graph.has_constrained_sink(),
         tracks_exhaustion: deployment.graph.tracks_exhaustion(),
         awaited: Vec::new(),
+        late_row_plan: late_rows::LateRowPlan::of(&deployment.graph),
         watermark_demand: WatermarkDemand::of(
             &deployment.graph,
             deployment.settings.get(&WATERMARK_INTERVAL)?,

@@ -124,6 +124,7 @@ impl CapturedState {
             ended: self.ended,
             warnings: self.row_counts.warnings,
             late_records_dropped: self.row_counts.late,
+            required_delay_ms: self.row_counts.required_delay_ms,
             bad_records_skipped: self.row_counts.bad,
         })
     }

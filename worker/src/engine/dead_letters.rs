@@ -1,4 +1,5 @@
-//! Writes what a task's source, operators or sink reject to their dead-letter table.
+//! Writes what a task's source, operators or sink reject to their dead-letter table, and its late rows to their late-rows
+//! table.
 //!
 //! A dead letter belongs to the same checkpoint as its record, so it is committed exactly once with the job's output. A
 //! source or an operator rejects a record before the barrier passes. A sink may reject a row from before the barrier until
@@ -14,7 +15,7 @@ use arrow::record_batch::RecordBatch;
 use holdfast_common::CheckpointId;
 use holdfast_common::clock::SharedClock;
 use holdfast_dataflow::connector::{Committable, ConnectorError, PrepareJob, Readiness, SinkWriter, Wake};
-use holdfast_dataflow::dead_letter::{self, DeadLetter};
+use holdfast_dataflow::dead_letter::{self, DeadLetter, SideOutput};
 use holdfast_dataflow::rejection::{RecordOrigin, Rejections};
 use holdfast_dataflow::warnings::Warnings;
 use parking_lot::Mutex;
@@ -25,13 +26,9 @@ use std::time::Duration;
 /// Dead letters that may wait for the writer. Beyond it the task takes no input.
 const WAITING_BYTES_MAX: usize = 16 << 20;
 
-/// How errors name a dead-letter table.
-pub(super) fn dead_letter_label(table: &str) -> String {
-    format!("dead-letter table '{table}'")
-}
-
 /// Turns rejected records into rows of the dead-letter table.
 pub(super) struct DeadLetterRows {
+    pub kind: SideOutput,
     /// The table that rejects them.
     pub table_name: String,
     pub dead_letter_table: String,
@@ -46,6 +43,11 @@ pub(super) struct DeadLetterRows {
 }
 
 impl DeadLetterRows {
+    /// How errors name the table that takes the rows.
+    pub(super) fn label(&self) -> String {
+        format!("{} table '{}'", self.kind.name(), self.dead_letter_table)
+    }
+
     /// The waiting ones, except those of a sink's rows from `rows_end` on.
     fn take(&self, rows_end: u64) -> Result<Option<RecordBatch>, ConnectorError> {
         let records = self.rejections.take_dead_letters(rows_end).into_iter();
@@ -66,18 +68,18 @@ impl DeadLetterRows {
         let Some(first) = letters.first() else {
             return Ok(None);
         };
-        self.written.fetch_add(letters.len() as u64, Ordering::Relaxed);
-        let what = format!(
-            "records of '{}' written to the dead-letter table '{}'",
-            self.table_name, self.dead_letter_table
-        );
-        self.warnings
-            .report(&what, letters.len() as u64, || match &first.origin {
-                Some(origin) => format!("{origin}: {}", first.record.reason),
-                None => first.record.reason.clone(),
-            });
+        // Late rows have their own counter, from which the job's warning follows.
+        if self.kind == SideOutput::DeadLetters {
+            self.written.fetch_add(letters.len() as u64, Ordering::Relaxed);
+            let what = format!("records of '{}' written to the {}", self.table_name, self.label());
+            self.warnings
+                .report(&what, letters.len() as u64, || match &first.origin {
+                    Some(origin) => format!("{origin}: {}", first.record.reason),
+                    None => first.record.reason.clone(),
+                });
+        }
         let now_ms = i64::try_from(self.clock.now_ms()).unwrap_or(i64::MAX);
-        let rows = dead_letter::rows(&self.schema, &self.table_name, &letters, now_ms);
+        let rows = dead_letter::rows(self.kind, &self.schema, &self.table_name, &letters, now_ms);
         rows.map(Some)
             .map_err(|error| ConnectorError::data(error.to_string()).caused_by(error))
     }
@@ -172,7 +174,7 @@ pub(super) struct DeadLetterSink {
 
 impl DeadLetters {
     pub(super) fn new(rows: DeadLetterRows, sink: DeadLetterSink) -> Self {
-        let label = dead_letter_label(&rows.dead_letter_table);
+        let label = rows.label();
         let shared = Arc::new(SharedDeadLetterRows {
             rows,
             writer: Mutex::new(Some(sink.writer)),
@@ -254,6 +256,7 @@ mod tests {
         }));
         let mut writer = DeadLetterWriter(Arc::new(SharedDeadLetterRows {
             rows: DeadLetterRows {
+                kind: SideOutput::DeadLetters,
                 table_name: "orders".to_owned(),
                 dead_letter_table: "rejected".to_owned(),
                 schema: Arc::new(Schema::new(vec![Field::new("reason", DataType::Utf8, true)])),

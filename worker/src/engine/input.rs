@@ -226,6 +226,12 @@ impl InputGate {
         }
     }
 
+    /// The last watermark that a channel has brought.
+    #[must_use]
+    pub fn watermark_of(&self, channel: usize) -> i64 {
+        self.channels[channel].watermark_ms
+    }
+
     /// Gives the credit of consumed rows back.
     pub fn release(&self, channel: usize, charge: u32) {
         if let Some(channel) = self.channels.get(channel) {

@@ -497,6 +497,11 @@ impl TaskOutput {
         self.edges.iter_mut().try_for_each(|edge| edge.broadcast(signal))
     }
 
+    /// The next watermark is sent at once, even if it closes no window.
+    pub fn expedite_watermark(&mut self) {
+        self.throttle.expedite();
+    }
+
     /// Receivers need the exact watermark at a barrier, which stores it, and once no other follows.
     fn send_held_watermark(&mut self) -> Result<(), OperatorError> {
         match self.throttle.take_held(self.now_ms) {

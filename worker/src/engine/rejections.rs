@@ -2,7 +2,7 @@
 //! origin in errors, and reports a sink that is retrying a row.
 
 use super::api::Deployment;
-use super::dead_letters::{DeadLetterRows, DeadLetterSink, DeadLetters, dead_letter_label};
+use super::dead_letters::{DeadLetterRows, DeadLetterSink, DeadLetters};
 use crate::flow::cell::TaskCell;
 use crate::operators::{
     Calc, FailedRows, OperatorError, OperatorPoll, OriginSlot, RowTracer, operator_label,
@@ -12,12 +12,14 @@ use holdfast_common::CheckpointId;
 use holdfast_dataflow::connector::{
     ConnectorError, ConnectorRegistry, PrepareJob, Sink, SinkContext, SinkWriter,
 };
+use holdfast_dataflow::dead_letter::SideOutput;
 use holdfast_dataflow::expr::RuntimeContext;
 use holdfast_dataflow::graph::{OperatorNode, TableSpec, Vertex};
 use holdfast_dataflow::operator::OperatorSpec;
 use holdfast_dataflow::rejection::{RecordOrigin, RejectionPolicy, Rejections};
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
+use std::sync::atomic::AtomicU64;
 
 /// The rejections of a task's source, operators and sink.
 #[derive(Default)]
@@ -31,11 +33,25 @@ pub struct TaskRejections {
     pub(super) source_origins: Option<OriginSlot>,
     /// Of a task that has a source.
     pub(super) tracer: Option<Arc<RowTracer>>,
+    /// Takes the rows that its operators drop as late, if a table does.
+    pub(super) late_rows: Option<Arc<Rejections>>,
+    /// The writers of its dead-letter and late-rows tables.
     pub(super) dead_letters: Vec<DeadLetters>,
     /// The rejections of each dead-letter table's own writer, with the table's label.
     of_dead_letter_tables: Vec<(String, Arc<Rejections>)>,
     /// The row that the task's report names as held.
     reported: Option<PendingRejection>,
+}
+
+/// A dead-letter or late-rows table that a task writes.
+struct SideTable<'a> {
+    kind: SideOutput,
+    target: &'a TableSpec,
+    /// The table whose rows it takes.
+    table_name: &'a str,
+    rejections: &'a Arc<Rejections>,
+    /// See [`DeadLetterSink::sink_rows`].
+    sink_rows: Arc<AtomicU64>,
 }
 
 /// A row that a writer holds.
@@ -101,32 +117,17 @@ impl TaskRejections {
                 .map(|rule| &rule.table_name)
                 .or(node.table().map(|table| &table.name));
             if let Some(((uid, target), table_name)) = node.dead_letter_sink().zip(table_name) {
-                let sink = registry.sink(target)?;
-                // A dead letter that is itself rejected is held like any row: a restart would repeat the job's output.
-                let context = SinkContext {
-                    rejections: Arc::new(Rejections::new(RejectionPolicy {
-                        dead_letters: false,
-                        blocks_sink: deployment.errors.retry_rejected_rows,
-                    })),
-                    ..context(uid.clone())
-                };
-                this.of_dead_letter_tables
-                    .push((dead_letter_label(&target.name), Arc::clone(&context.rejections)));
-                let rows = this.dead_letter_rows(table_name, target, &rejections, &context, cell);
-                let sink = DeadLetterSink {
-                    uid,
-                    commits: sink.properties().commits,
+                let table = SideTable {
+                    kind: SideOutput::DeadLetters,
+                    target,
+                    table_name,
+                    rejections: &rejections,
                     sink_rows: match is_sink {
                         true => Arc::clone(&cell.counters.records_out),
                         false => Arc::default(),
                     },
-                    wake: context.wake.clone(),
-                    writer: match deployment.errors.is_dry_run {
-                        true => Box::new(DiscardingWriter),
-                        false => sink.writer(context)?,
-                    },
                 };
-                this.dead_letters.push(DeadLetters::new(rows, sink));
+                this.open(table, deployment, registry, cell, context(uid))?;
                 if !is_sink {
                     of_operators = Arc::clone(&rejections);
                 }
@@ -138,6 +139,25 @@ impl TaskRejections {
                 // A sink's dead-letter table takes a source's failed rows, but not the records that it cannot decode.
                 this.of_source = rejections;
             }
+        }
+        if let Some((uid, target)) = deployment.graph.late_rows_sink(vertex) {
+            let sources = deployment.graph.sources_of_late_rows(vertex).into_iter();
+            let naming = sources.filter(|source| source.table.late_rows.is_some());
+            let names: BTreeSet<&str> = naming.map(|source| source.table.name.as_str()).collect();
+            let rejections = Arc::new(Rejections::new(RejectionPolicy {
+                dead_letters: true,
+                blocks_sink: false,
+            }));
+            let table_name = Vec::from_iter(names).join(", ");
+            let table = SideTable {
+                kind: SideOutput::LateRows,
+                target,
+                table_name: &table_name,
+                rejections: &rejections,
+                sink_rows: Arc::default(),
+            };
+            this.open(table, deployment, registry, cell, context(uid))?;
+            this.late_rows = Some(rejections);
         }
         this.of_source
             .set_earlier_failures(deployment.errors.failed_records.clone());
@@ -181,24 +201,49 @@ impl TaskRejections {
         self.failed_rows.get(uid).cloned()
     }
 
-    fn dead_letter_rows(
-        &self,
-        table_name: &str,
-        target: &TableSpec,
-        rejections: &Arc<Rejections>,
-        context: &SinkContext,
+    /// Opens the task's writer of a table.
+    fn open(
+        &mut self,
+        table: SideTable<'_>,
+        deployment: &Deployment,
+        registry: &dyn ConnectorRegistry,
         cell: &TaskCell,
-    ) -> DeadLetterRows {
-        DeadLetterRows {
-            table_name: table_name.to_owned(),
-            dead_letter_table: target.name.clone(),
-            schema: Arc::clone(&target.schema),
-            rejections: Arc::clone(rejections),
+        context: SinkContext,
+    ) -> Result<(), ConnectorError> {
+        let sink = registry.sink(table.target)?;
+        // A dead letter that is itself rejected is held like any row: a restart would repeat the job's output.
+        let context = SinkContext {
+            rejections: Arc::new(Rejections::new(RejectionPolicy {
+                dead_letters: false,
+                blocks_sink: deployment.errors.retry_rejected_rows,
+            })),
+            ..context
+        };
+        let rows = DeadLetterRows {
+            kind: table.kind,
+            table_name: table.table_name.to_owned(),
+            dead_letter_table: table.target.name.clone(),
+            schema: Arc::clone(&table.target.schema),
+            rejections: Arc::clone(table.rejections),
             tracer: self.tracer.clone(),
             warnings: Arc::clone(&context.warnings),
             written: Arc::clone(&cell.counters.dead_letters),
             clock: context.clock.clone(),
-        }
+        };
+        self.of_dead_letter_tables
+            .push((rows.label(), Arc::clone(&context.rejections)));
+        let sink = DeadLetterSink {
+            uid: context.uid.clone(),
+            commits: sink.properties().commits,
+            sink_rows: table.sink_rows,
+            wake: context.wake.clone(),
+            writer: match deployment.errors.is_dry_run {
+                true => Box::new(DiscardingWriter),
+                false => sink.writer(context)?,
+            },
+        };
+        self.dead_letters.push(DeadLetters::new(rows, sink));
+        Ok(())
     }
 
     /// Writes the dead letters that wait. Returns whether the task may take input.
@@ -248,7 +293,7 @@ impl TaskRejections {
         self.reported = held;
     }
 
-    /// Adds the origin of the row that a function or the sink has failed on, and whether a dead-letter table would help.
+    /// Adds the origin of the row that a function or the sink has failed on, and how to get past that row.
     pub(super) fn explain(&self, error: OperatorError) -> OperatorError {
         let origin = self
             .tracer
@@ -260,10 +305,11 @@ impl TaskRejections {
         };
         let rejected = self.of_source.failed().or_else(|| self.of_sink.failed());
         let error = error.skippable(rejected.is_some_and(|origin| origin != RecordOrigin::Table));
-        match self.of_sink.failed() {
+        let error = match self.of_sink.failed() {
             Some(origin) => error.in_operator(&self.sink_label).caused_by(self.trace(&origin)),
             None => error,
-        }
+        };
+        error.with_record_remedy(self.of_source.record_remedy())
     }
 
     fn trace(&self, origin: &RecordOrigin) -> Option<String> {

@@ -84,6 +84,11 @@ impl WatermarkThrottle {
         true
     }
 
+    /// Lets the next watermark pass.
+    pub fn expedite(&mut self) {
+        self.due_ms = NO_WATERMARK;
+    }
+
     /// Whether a watermark is held, and the receivers' metrics have had none for long.
     pub fn is_overdue(&self, now_ms: u64) -> bool {
         self.held_ms.is_some() && now_ms.abs_diff(self.sent_at_ms) >= REPORT_INTERVAL_MS

@@ -81,6 +81,8 @@ pub struct TaskCounters {
     pub event_time: Arc<Mutex<Option<EventTimeReport>>>,
     /// Rows dropped because they came too late.
     pub late: AtomicU64,
+    /// The watermark delay that would have kept them ([`crate::operators::LateRowTargets`]); 0 without any.
+    pub required_delay_ms: Arc<AtomicU64>,
     /// Rows that did not parse and were skipped by option.
     pub bad: Arc<AtomicU64>,
     /// The warnings of connectors and operators.
@@ -126,6 +128,8 @@ pub struct RowCounts {
     pub warnings: Vec<TaskWarning>,
     /// Rows dropped because they came too late.
     pub late: u64,
+    /// See [`TaskCounters::required_delay_ms`].
+    pub required_delay_ms: u64,
     /// Rows that did not parse and were skipped by option.
     pub bad: u64,
     /// Rows taken in this attempt alone, and not part of the state: a restart reads again what came after them.
@@ -144,6 +148,7 @@ impl TaskCounters {
         RowCounts {
             warnings: self.warnings.list().into_iter().map(to_proto).collect(),
             late: self.late.load(Ordering::Relaxed),
+            required_delay_ms: self.required_delay_ms.load(Ordering::Relaxed),
             bad: self.bad.load(Ordering::Relaxed),
             records_in,
             job_rows: self.job_share.with(records_in, records_out),
@@ -160,6 +165,8 @@ impl TaskCounters {
                 .report(&warning.message, warning.count, || warning.example.clone());
         }
         self.late.fetch_add(from.late_records_dropped, Ordering::Relaxed);
+        self.required_delay_ms
+            .fetch_max(from.required_delay_ms, Ordering::Relaxed);
         self.bad.fetch_add(from.bad_records_skipped, Ordering::Relaxed);
     }
 }
@@ -345,6 +352,7 @@ impl TaskCell {
             bytes_out: read(&c.bytes_out),
             watermark_ms: c.watermark_ms.load(Ordering::Relaxed),
             late_records_dropped: late,
+            required_delay_ms: read(&c.required_delay_ms),
             bad_records_skipped: bad,
             busy_ms: read(&c.busy_us) / 1000,
             backpressured_ms: read(&c.blocked_us) / 1000,

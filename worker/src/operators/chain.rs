@@ -158,6 +158,17 @@ impl Chain {
             .unwrap_or(input_ms)
     }
 
+    /// Sets the watermark of the channel that brings the next rows, by which their lateness is measured.
+    pub fn set_sender_watermark(&mut self, watermark_ms: i64) {
+        if let Some(late_rows) = self
+            .nodes
+            .first_mut()
+            .and_then(|first| first.operator.late_rows())
+        {
+            late_rows.set_sender_watermark(watermark_ms);
+        }
+    }
+
     /// Takes rows of one of the first operator's inputs.
     ///
     /// # Errors

@@ -15,6 +15,7 @@ mod function_call;
 mod group_aggregate;
 mod inspector;
 mod join;
+mod late_rows;
 mod later_state;
 mod lookup_join;
 mod match_recognize;
@@ -49,6 +50,7 @@ pub use error::{ErrorKind, OperatorError, OperatorFailure, operator_label};
 pub use failed_rows::FailedRows;
 pub use function_call::SubtaskFunctions;
 pub use inspector::{StoredRows, stored_fields, stored_rows};
+pub use late_rows::{KnownLateness, LateRowTargets, LateRows};
 pub use later_state::{LaterState, LaterStateLoss};
 pub use muted_source::{CutGuard, UnopenedReader};
 pub use origins::{BatchOrigins, OriginSlot, RowTracer};
@@ -321,9 +323,14 @@ pub trait Operator: Send {
         Ok(true)
     }
 
+    /// Takes the rows that it drops as late, if its specification says that it drops any.
+    fn late_rows(&mut self) -> Option<&mut LateRows> {
+        None
+    }
+
     /// Rows dropped because they came too late, since the last call.
     fn take_late_rows(&mut self) -> u64 {
-        0
+        self.late_rows().map_or(0, LateRows::take_count)
     }
 }
 

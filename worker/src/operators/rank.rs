@@ -16,7 +16,7 @@ use super::backfill::Backfill;
 use super::conversions::RowConversion;
 use super::time::{times_ms, window_closes_ms};
 use super::unknown_retractions::UnknownRetractions;
-use super::{Collector, NO_WATERMARK, Operator, OperatorError, RuntimeProperties};
+use super::{Collector, LateRows, NO_WATERMARK, Operator, OperatorError, RuntimeProperties};
 use crate::keys::canonical::KeyBatch;
 use crate::keys::order::OrderEncoder;
 use crate::keys::row::RowEncoder;
@@ -49,7 +49,7 @@ pub struct Rank {
     open: Option<PendingBatch>,
     output: RankOutput,
     watermark_ms: i64,
-    late_rows: u64,
+    late_rows: LateRows,
     unknown: UnknownRetractions,
 }
 
@@ -115,7 +115,7 @@ impl Rank {
                 emits_update_before: true,
             },
             watermark_ms: NO_WATERMARK,
-            late_rows: 0,
+            late_rows: LateRows::default(),
             unknown,
         })
     }
@@ -142,8 +142,11 @@ impl Rank {
         }
         // A row of the watermark's own time is not late, but a window ends with it.
         let at_end = matches!(self.spec.emit, RankEmit::AtWindowEnd { .. });
-        if due_ms.is_some_and(|due_ms| due_ms < self.watermark_ms || at_end && due_ms == self.watermark_ms) {
-            self.late_rows += 1;
+        if let Some(late_from_ms) = due_ms.map(|due_ms| due_ms.saturating_add(i64::from(!at_end)))
+            && late_from_ms <= self.watermark_ms
+        {
+            self.late_rows
+                .add(&open.rows, row, late_from_ms, self.watermark_ms);
             return Ok(());
         }
         let ties = self.ties();
@@ -332,7 +335,7 @@ impl Operator for Rank {
         self.on_watermark(watermark_ms)
     }
 
-    fn take_late_rows(&mut self) -> u64 {
-        std::mem::take(&mut self.late_rows)
+    fn late_rows(&mut self) -> Option<&mut LateRows> {
+        Some(&mut self.late_rows)
     }
 }

@@ -8,7 +8,7 @@ use super::watermark::SplitWatermarks;
 use super::watermark_alignment::AlignedSubtask;
 use super::watermark_holder::{EventTimeSlot, HolderTracker, SourceClock};
 use super::window::WindowEnds;
-use super::{Calc, CutGuard, FailedRows, NO_WATERMARK, OperatorError, RetractionGuard};
+use super::{Calc, CutGuard, FailedRows, KnownLateness, NO_WATERMARK, OperatorError, RetractionGuard};
 use holdfast_common::clock::millis;
 
 use crate::state::splits::{CapturedSplits, SplitLayers};
@@ -61,6 +61,8 @@ pub struct SourceHead {
     cut: Option<CutGuard>,
     retraction_guard: RetractionGuard,
     window_ends: WindowEnds,
+    /// `None` if no operator drops its late rows.
+    known_lateness: Option<KnownLateness>,
     /// Watermarks of a restore by split, for splits that the reader has not listed yet.
     restored: BTreeMap<String, i64>,
     /// The index of each split that the last snapshot had, and of those since. Empty once there are `layers`.
@@ -128,6 +130,7 @@ impl SourceHead {
             cut: None,
             retraction_guard: RetractionGuard::default(),
             window_ends: timing.window_ends.at_interval(timing.watermark_interval),
+            known_lateness: None,
             restored: restored
                 .iter()
                 .map(|s| (s.split_id.clone(), s.watermark_ms))
@@ -171,6 +174,13 @@ impl SourceHead {
     #[must_use]
     pub fn with_failed_rows(mut self, failed_rows: Option<FailedRows>) -> Self {
         self.failed_rows = failed_rows;
+        self
+    }
+
+    /// Announces the exact watermark before each row that may exceed this lateness.
+    #[must_use]
+    pub fn with_known_lateness(mut self, known_lateness: Option<KnownLateness>) -> Self {
+        self.known_lateness = known_lateness;
         self
     }
 
@@ -468,6 +478,8 @@ impl SourceHead {
         let (times, no_time) = to_millis(times)?;
         let least_ms = times.iter().copied().min().unwrap_or(i64::MAX);
         let mut cuts = Vec::new();
+        let known_ms = self.known_lateness.as_ref().map(KnownLateness::millis);
+        self.window_ends.set_known_lateness(known_ms);
         // Nearly always false: windows are longer than batches, and rows come in time.
         if self
             .window_ends

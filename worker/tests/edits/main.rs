@@ -7,6 +7,7 @@ mod ended_inputs;
 mod event_time;
 mod expiry;
 mod harmless;
+mod late_rows;
 mod later_keys;
 mod losses;
 mod patterns;

@@ -21,7 +21,7 @@ use axum::response::IntoResponse;
 use holdfast_coordinator::leader::scaling::needed_slots;
 use holdfast_machine::state::{Job, JobStatus};
 use holdfast_raft::RaftMetrics;
-use holdfast_rest::model::{ProblemInfo, VertexInfo, ZooKeeperInfo};
+use holdfast_rest::model::{ProblemInfo, VertexInfo, WatermarkDelay, ZooKeeperInfo};
 use page::{Page, seconds};
 use registry::Metric;
 use std::collections::BTreeMap;
@@ -224,6 +224,18 @@ fn job_resources(page: &mut Page, job: &Job, vertices: &[VertexInfo]) {
     page.add(Metric::JobStateMemory, &labels, memory_bytes);
 }
 
+fn watermark_delays(page: &mut Page, job: &Job, delays: &[WatermarkDelay]) {
+    let id = job.id.to_string();
+    for delay in delays {
+        let labels = [
+            ("job_id", id.as_str()),
+            ("job_name", job.name.as_str()),
+            ("table", delay.table.as_str()),
+        ];
+        page.add(Metric::RequiredWatermarkDelay, &labels, delay.required);
+    }
+}
+
 /// How unevenly a vertex's subtasks are loaded.
 fn skew(page: &mut Page, labels: &[(&str, &str)], vertex: &VertexInfo) {
     let running = || {
@@ -357,6 +369,8 @@ pub(crate) async fn metrics(State(api): State<Arc<Api>>) -> impl IntoResponse {
             if let Some(graph) = api.graph(each).await {
                 let vertices = view::tasks::vertices(moment.cluster_snapshot(), each, &graph);
                 job_resources(&mut page, each, &vertices);
+                let delays = view::late_rows::watermark_delays(moment.cluster_snapshot(), each, &graph);
+                watermark_delays(&mut page, each, &delays);
                 for info in &vertices {
                     vertex(&mut page, each, info);
                 }

@@ -76,6 +76,7 @@ metrics! {
     BytesIn = "counter" "holdfast_numBytesIn" "Bytes into a vertex since its attempt started.";
     BytesOut = "counter" "holdfast_numBytesOut" "Bytes out of a vertex since its attempt started.";
     LateRecords = "counter" "holdfast_numLateRecordsDropped" "Late rows that were dropped because their window had closed.";
+    RequiredWatermarkDelay = "gauge" "holdfast_requiredWatermarkDelay" "The least watermark delay of a table that would have kept its late rows, in milliseconds.";
     BadRecords = "counter" "holdfast_numBadRecordsSkipped" "Rows that failed to parse and were skipped, as a table option allows.";
     DeadLetters = "counter" "holdfast_numDeadLetterRecords" "Records that were written to dead-letter tables since the attempt started.";
     EmitLag = "gauge" "holdfast_currentEmitEventTimeLag" "Milliseconds by which a CDC source is behind its database.";

@@ -229,6 +229,7 @@ pub(crate) fn running() -> (State, LiveView) {
             bytes_out: 100,
             watermark_ms: 5_000 + i64::from(subtask),
             late_records_dropped: u64::from(subtask),
+            required_delay_ms: 0,
             bad_records_skipped: 2,
             busy_ms: 5,
             backpressured_ms: 1,

@@ -8,9 +8,10 @@ use super::stalls::{self};
 use super::standbys::{is_covered, standbys};
 use super::tasks::{self};
 use super::{ClusterSnapshot, time_or_minus_one};
-use super::{outages, progress, sinks, warnings};
+use super::{late_rows, outages, progress, sinks, warnings};
 use crate::results::collecting;
 use holdfast_dataflow::graph::JobGraph;
+use holdfast_dataflow::operator::EventTimeRole;
 use holdfast_dataflow::udf::FunctionPins;
 use holdfast_machine::state::{Job, JobFailure, JobStatus};
 use holdfast_proto::command::EndedJobSummary;
@@ -153,6 +154,9 @@ pub fn details(cluster_snapshot: ClusterSnapshot<'_>, job: &Job, graph: Option<&
         timestamps: timestamps(job),
         status_counts: tasks::count_states(vertices.iter().map(|v| v.status.as_str())),
         late_records_dropped: vertices.iter().map(|v| v.metrics.late_records_dropped).sum(),
+        watermark_delays: graph
+            .map(|g| late_rows::watermark_delays(cluster_snapshot, job, g))
+            .unwrap_or_default(),
         bad_records_skipped: vertices.iter().map(|v| v.metrics.bad_records_skipped).sum(),
         row_warnings: graph
             .map(|g| warnings::warnings(cluster_snapshot, job, g, &vertices))
@@ -208,7 +212,8 @@ struct Totals {
 /// is taken at that. What sinks were given is out.
 fn totals(graph: &JobGraph, vertices: &[VertexInfo]) -> Totals {
     let mut sums = Totals::default();
-    let mut watermarks = Vec::new();
+    let mut of_sinks = Vec::new();
+    let mut of_timed_operators = Vec::new();
     for (vertex, info) in graph.vertices.iter().zip(vertices) {
         if graph.inputs(vertex.id).next().is_none() {
             let read = info.metrics.read_records;
@@ -220,9 +225,19 @@ fn totals(graph: &JobGraph, vertices: &[VertexInfo]) -> Totals {
         }
         if graph.outputs(vertex.id).next().is_none() {
             sums.records_out += info.metrics.write_records;
-            watermarks.push(info.current_watermark);
+            of_sinks.push(info.current_watermark);
+        }
+        let mut roles = vertex.chain.iter().map(|node| node.spec.semantics().event_time);
+        if roles.any(|role| !matches!(role, EventTimeRole::Ignores)) {
+            of_timed_operators.push(info.current_watermark);
         }
     }
+    // A sink behind a table without a WATERMARK never has one, which says nothing about the job's windows.
+    let watermarks = if of_timed_operators.is_empty() {
+        of_sinks
+    } else {
+        of_timed_operators
+    };
     sums.watermark = watermarks
         .into_iter()
         .collect::<Option<Vec<i64>>>()

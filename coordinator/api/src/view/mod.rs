@@ -4,10 +4,12 @@
 
 pub mod blocked;
 pub mod blocklist;
+pub mod bottleneck;
 pub mod checkpoints;
 pub mod cluster;
 pub mod damage;
 pub mod jobs;
+pub mod late_rows;
 mod lost_workers;
 pub mod memory;
 pub mod operations;

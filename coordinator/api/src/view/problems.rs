@@ -4,12 +4,11 @@ use super::ClusterSnapshot;
 use super::stalls::stalls;
 use super::workers::free_slots;
 use super::zookeeper::{limit_usage, zookeeper};
-use super::{memory, outages, progress, sinks};
+use super::{bottleneck, memory, outages, progress, sinks};
 use holdfast_common::config::options::USER_CODE_REQUIRED;
 use holdfast_dataflow::graph::JobGraph;
 use holdfast_machine::ancestry::LastState;
 use holdfast_machine::state::{Job, JobStatus};
-use holdfast_proto::control::TaskReport;
 use holdfast_rest::model::{ClusterInfo, EventTimeStall, JobWarning, ProblemInfo, ZooKeeperInfo};
 
 /// A job that has failed for good is an error for this long, so that an alert ends.
@@ -384,20 +383,11 @@ fn of_job(cluster_snapshot: ClusterSnapshot<'_>, slots: FreeSlots, job: &Job) ->
             );
             error("checkpoints-fail", message, advice)
         }
-        JobStatus::Running if is_held_back(cluster_snapshot, job) => {
-            let advice = match job.settings.contains_key(USER_CODE_REQUIRED.info.key) {
-                true => {
-                    "a vertex that waits for a user-defined function is backpressured too: give the job more \
-                    parallelism, or make the function or the sink faster"
-                }
-                false => {
-                    "the first vertex downstream of the backpressured ones is the bottleneck: give it more \
-                    parallelism, or a faster sink"
-                }
-            };
-            let advice = outages::as_cause(cluster_snapshot, job).unwrap_or_else(|| advice.to_owned());
-            warning("back-pressure", format!("job '{name}' is backpressured"), advice)
-        }
+        JobStatus::Running if bottleneck::is_backpressured(cluster_snapshot, job) => warning(
+            bottleneck::BACK_PRESSURE,
+            format!("job '{name}' is backpressured"),
+            bottleneck::advice(cluster_snapshot, job, None),
+        ),
         _ => return None,
     })
 }
@@ -501,17 +491,6 @@ pub(super) fn waits(cluster_snapshot: ClusterSnapshot<'_>, job: &Job) -> bool {
     needs_attempt
         && job.blocked.loss().is_none()
         && cluster_snapshot.now_ms > job.restart_at_ms.max(job.status_ms) + 1000
-}
-
-/// Flink calls back pressure high from a half on. A job over files is always as fast as its slowest task, so this asks for more.
-fn is_held_back(cluster_snapshot: ClusterSnapshot<'_>, job: &Job) -> bool {
-    let mostly = |report: &TaskReport| {
-        report
-            .recent
-            .is_some_and(|p| p.span_ms >= 5000 && p.backpressured_ms * 10 > p.span_ms * 9)
-    };
-    let live = cluster_snapshot.live.jobs.get(&job.id);
-    live.is_some_and(|live| live.tasks.values().any(|task| mostly(&task.report)))
 }
 
 pub(super) fn first_line(text: &str) -> &str {

@@ -141,7 +141,7 @@ pub(super) fn restored_rows(cluster_snapshot: ClusterSnapshot<'_>, job: &Job) ->
 }
 
 /// What is known of the job's subtasks: of one that has ended what the log has kept, or else what workers report.
-fn reports<'a>(cluster_snapshot: ClusterSnapshot<'a>, job: &Job) -> Cow<'a, LiveTasks> {
+pub(super) fn reports<'a>(cluster_snapshot: ClusterSnapshot<'a>, job: &Job) -> Cow<'a, LiveTasks> {
     if job.status.is_terminal() {
         return Cow::Owned(tasks_from_log(&job.last_reports));
     }

@@ -1,10 +1,8 @@
 //! A job's warnings: those that its tasks report, and those that follow from their counters.
 
-use super::ClusterSnapshot;
-use holdfast_common::VertexId;
+use super::{ClusterSnapshot, late_rows};
 use holdfast_coordinator::live::{warnings_from_log, warnings_of};
-use holdfast_dataflow::graph::{JobGraph, OperatorNode};
-use holdfast_dataflow::operator::{OperatorSpec, SourceSpec};
+use holdfast_dataflow::graph::JobGraph;
 use holdfast_machine::state::{Job, JobStatus};
 use holdfast_proto::snapshot::TaskWarning;
 use holdfast_rest::model::{LEFTOVERS, RowWarning, VertexInfo};
@@ -36,11 +34,12 @@ pub fn warnings(
         .into_iter()
         .chain(reported)
         .chain(untold)
-        .chain((late > 0).then(|| RowWarning {
-            message: "late rows, left out since their window had closed".to_owned(),
-            count: late,
-            first_example: String::new(),
-            advice: delay_advice(graph, vertices),
+        .chain((late > 0).then(|| {
+            late_rows::warning(
+                graph,
+                late,
+                &late_rows::watermark_delays(cluster_snapshot, job, graph),
+            )
         }))
         .collect()
 }
@@ -70,83 +69,17 @@ fn untold(reported: &[TaskWarning], bad: u64) -> Option<RowWarning> {
     })
 }
 
-/// The watermarks that the late rows had to be in time for.
-fn delay_advice(graph: &JobGraph, vertices: &[VertexInfo]) -> String {
-    let late = graph.vertices.iter().zip(vertices);
-    let late = late.filter(|(_, info)| info.metrics.late_records_dropped > 0);
-    let mut above: BTreeSet<VertexId> = late.map(|(vertex, _)| vertex.id).collect();
-    // Vertices are in topological order, so one pass from the last to the first finds everything upstream.
-    for vertex in graph.vertices.iter().rev() {
-        if graph.outputs(vertex.id).any(|edge| above.contains(&edge.to)) {
-            above.insert(vertex.id);
-        }
-    }
-    let operators = graph.vertices.iter().filter(|vertex| above.contains(&vertex.id));
-    let tables: Vec<String> = operators
-        .flat_map(|vertex| &vertex.chain)
-        .filter_map(|node| match &node.spec {
-            OperatorSpec::Source(source) => delayed(source, node),
-            _ => None,
-        })
-        .collect();
-    match tables.is_empty() {
-        true => "a larger delay in the table's WATERMARK keeps them".to_owned(),
-        false => format!("a larger delay keeps them: {}", tables.join(", ")),
-    }
-}
-
-fn delayed(source: &SourceSpec, node: &OperatorNode) -> Option<String> {
-    let column = source.watermark.as_ref()?.column;
-    let column = node.schema.fields().get(column)?.name();
-    Some(format!(
-        "WATERMARK FOR {column} AS {column} - INTERVAL … in table {}",
-        source.table.name
-    ))
-}
-
 #[cfg(test)]
 mod tests {
     #![allow(clippy::unwrap_used)]
     use super::super::{fixture, tasks};
     use super::*;
-    use arrow::array::ArrayRef;
-    use arrow::record_batch::RecordBatch;
     use holdfast_coordinator::live::LiveView;
-    use holdfast_dataflow::expr::{ExprError, RowExpr};
-    use holdfast_dataflow::operator::WatermarkSpec;
-    use std::sync::Arc;
-
-    #[derive(Debug)]
-    struct FirstColumn;
-
-    impl RowExpr for FirstColumn {
-        fn evaluate(&self, batch: &RecordBatch) -> Result<ArrayRef, ExprError> {
-            Ok(batch.column(0).clone())
-        }
-        fn describe(&self) -> String {
-            "$0".to_owned()
-        }
-    }
+    use holdfast_dataflow::operator::OperatorSpec;
 
     fn shown(live: &LiveView) -> Vec<RowWarning> {
         let (state, _) = fixture::running();
-        let mut graph = fixture::graph();
-        let source = &mut graph.vertices[0].chain[0];
-        let OperatorSpec::Sink(table) = fixture::graph().vertices[1].chain[0].spec.clone() else {
-            panic!("the fixture ends with a sink");
-        };
-        source.spec = OperatorSpec::Source(SourceSpec {
-            commits_offsets: false,
-            changes: false,
-            table,
-            computed: None,
-            watermark: Some(WatermarkSpec {
-                column: 0,
-                expression: Arc::new(FirstColumn),
-                alignment: None,
-            }),
-            bounded: true,
-        });
+        let graph = fixture::graph();
         let cluster_snapshot = ClusterSnapshot {
             state: &state,
             live,
@@ -176,13 +109,13 @@ mod tests {
     }
 
     #[test]
-    fn late_rows_come_with_the_watermark_that_they_missed() {
+    fn late_rows_come_last_with_the_option_that_collects_them() {
         let (_, live) = fixture::running();
         let shown = shown(&live);
         assert_eq!((shown.len(), shown[0].count, shown[1].count), (2, 8, 2));
         assert_eq!(
             shown[1].advice,
-            "a larger delay keeps them: WATERMARK FOR carrier AS carrier - INTERVAL … in table result"
+            "the table option 'late-rows.table' collects them"
         );
     }
 

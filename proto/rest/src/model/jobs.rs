@@ -117,6 +117,9 @@ pub struct JobDetails {
     pub records_out: u64,
     /// Rows that came after their window had closed.
     pub late_records_dropped: u64,
+    /// For each table with such rows, the watermark delay that would have kept them.
+    #[serde(default)]
+    pub watermark_delays: Vec<WatermarkDelay>,
     /// Rows that did not parse and were skipped by option.
     pub bad_records_skipped: u64,
     /// Warnings about its rows, such as late or skipped ones.
@@ -140,12 +143,24 @@ pub struct JobDetails {
     /// The tables that hold its event time back.
     #[serde(default)]
     pub event_time_stalls: Vec<EventTimeStall>,
-    /// Least watermark of the vertices that feed sinks; null if one has none.
+    /// Least watermark of the vertices that use event time, or without any, of those with sinks; null if one has none.
     pub current_watermark: Option<i64>,
     /// Digest of the plan.
     pub fingerprint: String,
     /// The script.
     pub sql: String,
+}
+
+/// The watermark delay of a table whose rows a job has dropped as late.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct WatermarkDelay {
+    pub table: String,
+    /// Its event-time column.
+    pub column: String,
+    /// The delay of its `WATERMARK` in milliseconds; null unless that is a constant.
+    pub current: Option<u64>,
+    /// The least delay in milliseconds that would have kept all these rows. Without `current`, how much more.
+    pub required: u64,
 }
 
 /// Response of `/v1/jobs/:id/status`.

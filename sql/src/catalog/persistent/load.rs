@@ -15,7 +15,7 @@ use crate::parse::statement::{Definition, StatementKind};
 use crate::warning::PlanWarning;
 use holdfast_common::catalog::{DefinitionKey, DefinitionKind};
 use holdfast_common::limits::{SCRIPT_STEPS_BYTES_MAX, SQL_NESTING_MAX, SQL_PARTS_MAX, SQL_TEXT_BYTES_MAX};
-use holdfast_dataflow::dead_letter::DEAD_LETTER_TABLE;
+use holdfast_dataflow::dead_letter::SideOutput;
 use holdfast_dataflow::udf::{ArtifactKind, FunctionPins};
 use std::rc::Rc;
 use std::sync::Arc;
@@ -257,7 +257,7 @@ fn bind_table(name: &FullName, mut definition: CreateTable, scope: &Catalog, pos
     for option in definition
         .options
         .iter_mut()
-        .filter(|option| option.key == DEAD_LETTER_TABLE)
+        .filter(|option| SideOutput::ALL.iter().any(|kind| option.key == kind.option()))
     {
         match option.value.split('.').count() {
             1 => option.value = format!("{}.{}.{}", written_in.catalog, written_in.name, option.value),

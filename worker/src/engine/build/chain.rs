@@ -213,6 +213,7 @@ impl TaskBuilder<'_> {
         SourceHead::new(spec, reader, &splits, timing, self.env.clock.now_ms())
             .map(|head| head.with_runtime_context(&runtime))
             .map(|head| head.with_failed_rows(rejections.failed_rows(uid)))
+            .map(|head| head.with_known_lateness(self.late_row_plan.known_lateness(vertex.id)))
             .map(|head| head.reporting_to(counters.event_time.clone()))
             .map(|head| head.aligned_as(self.join_alignment_group(spec, uid, connection, &cell)))
             .map(|head| head.guarded_by(CutGuard::of(spec, &counters.warnings)))
@@ -384,6 +385,10 @@ impl TaskBuilder<'_> {
             warnings: cell.counters.warnings.clone(),
         };
         let mut operator = operators::build(&node.spec, context)?;
+        match operator.late_rows() {
+            Some(late_rows) => late_rows.report_to(self.late_row_plan.targets(node, cell, rejections)),
+            None => debug_assert!(!node.spec.drops_late_rows(), "{} reports no late rows", node.name),
+        }
         if let Some(state) = inherited.state {
             if has_rounded_sums(PlanRelease::of_job(&self.deployment.graph.settings), &node.spec) {
                 let loss = rounded_sums_loss(self.deployment.job, &operator_label(&node.name, &node.lines));

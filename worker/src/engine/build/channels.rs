@@ -6,6 +6,7 @@ use crate::engine::error::EngineError;
 use crate::engine::input::{InputChannel, InputGate};
 use crate::engine::output::{ChannelTarget, OutEdge, OutputChannel, TaskOutput};
 use crate::engine::partition::RowPartitioner;
+use crate::engine::watermark_demand::WatermarkDemand;
 use crate::exchange::{ConnectionChannel, Peer, PeerConnection, RemoteOutput};
 use crate::flow::cell::TaskCell;
 use crate::flow::channel::{Credit, channel_bytes};
@@ -20,6 +21,7 @@ use holdfast_dataflow::graph::{Edge, Partitioning, Vertex};
 use holdfast_dataflow::rows::RowBatch;
 use std::collections::BTreeMap;
 use std::sync::Arc;
+use std::time::Duration;
 
 impl TaskBuilder<'_> {
     fn outcomes(&self, edge: &Edge) -> EdgeOutcomes {
@@ -166,7 +168,12 @@ impl TaskBuilder<'_> {
         }
         let linger = self.deployment.settings.get(&BUFFER_TIMEOUT)?;
         let linger_ms = millis(linger);
-        let mut output = TaskOutput::new(out, cell.clone(), linger_ms, self.watermark_demand.clone());
+        let demand = match self.late_row_plan.is_carrier(vertex.id) {
+            // Its sources have held back what no operator needs. What they send may be for the lateness of a row.
+            true => WatermarkDemand::Continuous(Duration::ZERO),
+            false => self.watermark_demand.clone(),
+        };
+        let mut output = TaskOutput::new(out, cell.clone(), linger_ms, demand);
         let marked = (0..edges.len()).filter(|index| self.marker_edges.contains(&edges[*index].id));
         output.set_marker_edges(marked.collect());
         Ok(output)

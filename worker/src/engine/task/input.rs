@@ -43,7 +43,13 @@ impl StreamTask {
                     self.process_traced(rows, origins)?;
                 }
             }
-            SourceStep::Watermark(watermark_ms) => self.advance(watermark_ms),
+            SourceStep::Watermark(watermark_ms) => {
+                // A watermark inside a batch is there for the row after it.
+                if head.holds_rows() {
+                    self.output.expedite_watermark();
+                }
+                self.advance(watermark_ms);
+            }
             SourceStep::Marker(marker) => self.marker = Some(marker),
             SourceStep::Idle => self.fall_idle = true,
             SourceStep::Again => {}
@@ -151,6 +157,7 @@ impl StreamTask {
                 channel,
                 charge,
             } => {
+                self.chain.set_sender_watermark(gate.watermark_of(channel));
                 self.ends.on_rows(input, &self.cell.counters.warnings)?;
                 self.count_in(Some(channel), rows.len(), bytes);
                 self.ahead_bytes += bytes;

@@ -98,7 +98,8 @@ impl Combiner {
         let shuffles =
             edge.partitioning != Partitioning::Forward && sender.parallelism.max(receiver.parallelism) > 1;
         let is_wanted = is_forced || (strategy == "AUTO" && shuffles);
-        if !is_wanted || edge.changes {
+        // A late-rows table needs each row, and only the receiver knows which are late.
+        if !is_wanted || edge.changes || graph.late_rows_sink(receiver).is_some() {
             return None;
         }
         // A retraction is checked against the state of its group, and without mini-batches every row emits a change.

@@ -36,7 +36,7 @@ use super::conversions::RowConversion;
 use super::time::{times_ms, to_millis, window_closes_ms};
 use super::unknown_retractions::UnknownRetractions;
 use super::{
-    Collector, END_WATERMARK, FailedRows, NO_WATERMARK, Operator, OperatorError, RuntimeProperties,
+    Collector, END_WATERMARK, FailedRows, LateRows, NO_WATERMARK, Operator, OperatorError, RuntimeProperties,
     TaskNotice, batch_of,
 };
 use crate::keys::canonical::KeyBatch;
@@ -76,7 +76,7 @@ pub struct Join {
     probe: Option<ProbeBatch>,
     /// The watermark, or processing time in a join that goes by it.
     time_ms: i64,
-    late_rows: u64,
+    late_rows: LateRows,
     unknown: UnknownRetractions,
     failed_rows: Option<FailedRows>,
     ends: ended::JoinEnds,
@@ -148,7 +148,7 @@ impl Join {
             ],
             probe: None,
             time_ms: NO_WATERMARK,
-            late_rows: 0,
+            late_rows: LateRows::default(),
             unknown,
             failed_rows: None,
             ends: ended::JoinEnds::default(),
@@ -184,8 +184,10 @@ impl Join {
             Some(JoinTime::Window { ends, zone }) => {
                 let mut times_ms = window_closes_ms(&rows.batch, ends[side], zone)?;
                 let in_time: Vec<bool> = times_ms.iter().map(|time_ms| *time_ms > self.time_ms).collect();
+                for row in (0..rows.len()).filter(|row| !in_time[*row]) {
+                    self.late_rows.add(&rows, row, times_ms[row], self.time_ms);
+                }
                 times_ms.retain(|time_ms| *time_ms > self.time_ms);
-                self.late_rows += (rows.len() - times_ms.len()) as u64;
                 return Ok((rows.filter(&BooleanArray::from(in_time))?, times_ms));
             }
         };
@@ -366,7 +368,7 @@ impl Operator for Join {
         self.on_watermark(watermark_ms)
     }
 
-    fn take_late_rows(&mut self) -> u64 {
-        std::mem::take(&mut self.late_rows)
+    fn late_rows(&mut self) -> Option<&mut LateRows> {
+        Some(&mut self.late_rows)
     }
 }

@@ -30,7 +30,7 @@ mod tests;
 use super::conversions::RowConversion;
 use super::registry::OperatorContext;
 use super::time::times_ms;
-use super::{Collector, END_WATERMARK, NO_WATERMARK, Operator, OperatorError, RuntimeProperties};
+use super::{Collector, END_WATERMARK, LateRows, NO_WATERMARK, Operator, OperatorError, RuntimeProperties};
 use crate::keys::canonical::KeyBatch;
 use crate::keys::order::OrderEncoder;
 use crate::keys::row::RowEncoder;
@@ -65,7 +65,7 @@ pub struct MatchRecognize {
     output: TermColumns,
     /// Rows and timeouts up to this time are due: the watermark, or the clock.
     reached_ms: i64,
-    late_rows: u64,
+    late_rows: LateRows,
     /// The keys that have a row in this round, each with where its partial matches begin in `fitting`.
     round: Vec<(EntryIndex, usize)>,
     /// For each of those partial matches, the variables that the row fits.
@@ -91,7 +91,7 @@ impl MatchRecognize {
             matcher: PatternMatcher::new(&spec),
             output: TermColumns::new(&spec.output, input, context.output, &context.runtime)?,
             reached_ms: NO_WATERMARK,
-            late_rows: 0,
+            late_rows: LateRows::default(),
             round: Vec::new(),
             fitting: Vec::new(),
             spec,
@@ -173,7 +173,8 @@ impl Operator for MatchRecognize {
             // After a rescale, a key may have come further than its new subtask.
             let is_behind = time_ms <= self.reached_ms || time_ms < self.table.get(slot).latest_ms();
             if times_ms.is_some() && is_behind {
-                self.late_rows += 1;
+                let reached_ms = self.reached_ms.max(self.table.get(slot).latest_ms());
+                self.late_rows.add(&rows, row, time_ms, reached_ms);
                 continue;
             }
             bytes.clear();
@@ -240,7 +241,7 @@ impl Operator for MatchRecognize {
         Ok(())
     }
 
-    fn take_late_rows(&mut self) -> u64 {
-        std::mem::take(&mut self.late_rows)
+    fn late_rows(&mut self) -> Option<&mut LateRows> {
+        Some(&mut self.late_rows)
     }
 }

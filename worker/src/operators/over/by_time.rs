@@ -19,7 +19,9 @@ use crate::operators::processing_time::ProcessingTime;
 use crate::operators::registry::OperatorContext;
 use crate::operators::time::{is_behind_emitted, times_ms};
 use crate::operators::unsent::UnsentRows;
-use crate::operators::{Collector, NO_WATERMARK, Operator, OperatorError, RuntimeProperties, batch_of};
+use crate::operators::{
+    Collector, LateRows, NO_WATERMARK, Operator, OperatorError, RuntimeProperties, batch_of,
+};
 use crate::state::bytes::{StateReader, StateWriter};
 use crate::state::table::{EntryIndex, StateTable, StateValue};
 use crate::state::values::changes::{ChangeWriter, Incremental};
@@ -64,7 +66,7 @@ pub(super) struct OverAggregate {
     /// Rows of processing time that did not fit one step.
     arrived: Option<RecordBatch>,
     unsent: UnsentRows,
-    late_rows: u64,
+    late_rows: LateRows,
 }
 
 /// The state of one partition.
@@ -234,7 +236,7 @@ impl OverAggregate {
             functions,
             arrived: None,
             unsent: UnsentRows::default(),
-            late_rows: 0,
+            late_rows: LateRows::default(),
         })
     }
 
@@ -263,7 +265,9 @@ impl OverAggregate {
             if frame.start.is_none() && time_ms < watermark_ms
                 || is_behind_emitted(time_ms, self.table.get(slots[row]).last_ms, watermark_ms)
             {
-                self.late_rows += 1;
+                let reached_ms = watermark_ms.max(self.table.get(slots[row]).last_ms.unwrap_or(NO_WATERMARK));
+                self.late_rows
+                    .add(&batch.clone().into(), row, time_ms.saturating_add(1), reached_ms);
                 continue;
             }
             let partition = self.table.get_mut(slots[row]);
@@ -409,8 +413,8 @@ impl Operator for OverAggregate {
         self.unsent.emit(out)
     }
 
-    fn take_late_rows(&mut self) -> u64 {
-        std::mem::take(&mut self.late_rows)
+    fn late_rows(&mut self) -> Option<&mut LateRows> {
+        Some(&mut self.late_rows)
     }
 }
 

@@ -14,7 +14,9 @@ use crate::operators::conversions::RowConversion;
 use crate::operators::registry::OperatorContext;
 use crate::operators::time::{is_behind_emitted, times_ms};
 use crate::operators::unsent::UnsentRows;
-use crate::operators::{Collector, NO_WATERMARK, Operator, OperatorError, RuntimeProperties, batch_of};
+use crate::operators::{
+    Collector, LateRows, NO_WATERMARK, Operator, OperatorError, RuntimeProperties, batch_of,
+};
 use crate::state::bytes::{StateReader, StateWriter};
 use crate::state::table::{EntryIndex, StateTable, StateValue};
 use crate::state::values::queues::TimeOrderedRows;
@@ -37,7 +39,7 @@ pub(super) struct TemporalSort {
     decoder: RowDecoder,
     unsent: UnsentRows,
     watermark_ms: i64,
-    late_rows: u64,
+    late_rows: LateRows,
 }
 
 /// The state of one key, which is the number of a slice or empty.
@@ -66,7 +68,7 @@ impl TemporalSort {
             decoder: RowDecoder::new(context.output.fields())?,
             unsent: UnsentRows::default(),
             watermark_ms: NO_WATERMARK,
-            late_rows: 0,
+            late_rows: LateRows::default(),
         })
     }
 
@@ -132,7 +134,8 @@ impl Operator for TemporalSort {
             .for_each(|time_ms| keys.push(&i64_field(time_ms.div_euclid(SLICE_MS))));
         for (row, slot) in self.table.load(&keys)?.into_iter().enumerate() {
             if is_behind_emitted(times[row], emitted_ms, self.watermark_ms) {
-                self.late_rows += 1;
+                self.late_rows
+                    .add(&rows, row, times[row].saturating_add(1), self.watermark_ms);
                 continue;
             }
             let pending = &mut self.table.get_mut(slot).pending;
@@ -160,8 +163,8 @@ impl Operator for TemporalSort {
         self.unsent.emit(out)
     }
 
-    fn take_late_rows(&mut self) -> u64 {
-        std::mem::take(&mut self.late_rows)
+    fn late_rows(&mut self) -> Option<&mut LateRows> {
+        Some(&mut self.late_rows)
     }
 }
 

@@ -17,7 +17,8 @@ use crate::operators::registry::OperatorContext;
 use crate::operators::time::{is_behind_emitted, times_ms};
 use crate::operators::unsent::UnsentRows;
 use crate::operators::{
-    Collector, NO_WATERMARK, Operator, OperatorError, OperatorPoll, RuntimeProperties, batch_of, maintain,
+    Collector, LateRows, NO_WATERMARK, Operator, OperatorError, OperatorPoll, RuntimeProperties, batch_of,
+    maintain,
 };
 use crate::state::bytes::{StateReader, StateWriter};
 use crate::state::table::{EntryIndex, StateTable, StateValue};
@@ -49,7 +50,7 @@ pub(super) struct UserOverAggregate {
     /// The rows of the step that awaits its replies.
     step: Option<RecordBatch>,
     unsent: UnsentRows,
-    late_rows: u64,
+    late_rows: LateRows,
 }
 
 /// The state of one partition.
@@ -107,7 +108,7 @@ impl UserOverAggregate {
             arrived: VecDeque::new(),
             step: None,
             unsent: UnsentRows::default(),
-            late_rows: 0,
+            late_rows: LateRows::default(),
         })
     }
 
@@ -122,7 +123,9 @@ impl UserOverAggregate {
             if time_ms < watermark_ms
                 || is_behind_emitted(time_ms, self.table.get(slot).last_ms, watermark_ms)
             {
-                self.late_rows += 1;
+                let reached_ms = watermark_ms.max(self.table.get(slot).last_ms.unwrap_or(NO_WATERMARK));
+                self.late_rows
+                    .add(&batch.clone().into(), row, time_ms.saturating_add(1), reached_ms);
                 continue;
             }
             let pending = &mut self.table.get_mut(slot).pending;
@@ -255,8 +258,8 @@ impl Operator for UserOverAggregate {
         Ok(())
     }
 
-    fn take_late_rows(&mut self) -> u64 {
-        std::mem::take(&mut self.late_rows)
+    fn late_rows(&mut self) -> Option<&mut LateRows> {
+        Some(&mut self.late_rows)
     }
 }
 

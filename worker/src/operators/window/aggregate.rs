@@ -22,7 +22,7 @@ use crate::flow::partials::PartialColumn;
 use crate::keys::canonical::{KeyBatch, KeyDecoder};
 use crate::keys::row::BATCH_BYTES_MAX;
 use crate::operators::time::from_millis;
-use crate::operators::{Collector, Operator, OperatorError, RuntimeProperties, batch_of};
+use crate::operators::{Collector, LateRows, Operator, OperatorError, RuntimeProperties, batch_of};
 use crate::state::bytes::StateReader;
 use crate::state::{KeyedState, RestoredState, StateBackend, StateError};
 use arrow::array::ArrayRef;
@@ -65,7 +65,7 @@ pub struct WindowAggregate {
     firing: Option<WindowFiring>,
     /// A batch that came between two windows and has a row of one that is due: too late for that, in time for a later one.
     held: Option<RecordBatch>,
-    late_rows: u64,
+    late_rows: LateRows,
     scratch: BatchBuffers,
 }
 
@@ -76,6 +76,8 @@ struct BatchBuffers {
     /// By pane of the batch: its start and its rows.
     panes: Vec<(i64, Vec<u32>)>,
     numbers: Vec<u32>,
+    /// The rows that are in no pane, because they are late.
+    late: Vec<u32>,
 }
 
 /// One batch of results in the making.
@@ -122,7 +124,7 @@ impl WindowAggregate {
             gathering: None,
             firing: None,
             held: None,
-            late_rows: 0,
+            late_rows: LateRows::default(),
             scratch: BatchBuffers::default(),
             spec: spec.clone(),
         })
@@ -257,8 +259,8 @@ impl WindowAggregate {
         batch_of(&self.schema, columns.collect::<Result<_, _>>()?, keys.len())
     }
 
-    /// Sorts a batch's rows by pane. Returns how many are too late.
-    fn split(&mut self, times: &[i64]) -> usize {
+    /// Sorts a batch's rows by pane, and sets the late ones aside.
+    fn split(&mut self, times: &[i64]) {
         let panes = &mut self.scratch.panes;
         panes.iter_mut().for_each(|(_, rows)| rows.clear());
         let mut used: usize = 0;
@@ -280,18 +282,16 @@ impl WindowAggregate {
             }
             panes[current].1.push(row as u32);
         }
-        let mut late = 0;
+        let late = &mut self.scratch.late;
+        late.clear();
         for (start, rows) in &mut panes[..used] {
-            let before = rows.len();
             if self.windows.pane_closed(*start, self.time.watermark_ms) {
-                rows.clear();
+                late.append(rows);
             } else if !self.time.ahead.is_empty() {
                 let ahead = |row: u32| self.time.ahead_of(self.scratch.keys.hashes[row as usize]);
-                rows.retain(|row| !self.windows.pane_closed(*start, ahead(*row)));
+                late.extend(rows.extract_if(.., |row| self.windows.pane_closed(*start, ahead(*row))));
             }
-            late += before - rows.len();
         }
-        late
     }
 
     /// Takes rows, or the partial aggregates that a sender has made of them.
@@ -300,18 +300,28 @@ impl WindowAggregate {
             .time
             .row_times(&batch, self.spec.time_column, self.spec.zone)?;
         self.scratch.keys.fill(&batch, &self.spec.keys)?;
-        let late = self.split(&times);
-        let BatchBuffers { keys, panes, numbers } = &mut self.scratch;
+        self.split(&times);
+        let BatchBuffers {
+            keys,
+            panes,
+            numbers,
+            late,
+        } = &mut self.scratch;
         let filled = || panes.iter().filter(|(_, rows)| !rows.is_empty());
         let closed = self.windows.closed_end(self.time.watermark_ms);
         if self.due.is_some() && filled().any(|(start, _)| Some(*start) < closed) {
             self.held = Some(batch);
             return Ok(());
         }
+        if !late.is_empty() {
+            let rows = RowBatch::from(batch.clone());
+            for row in late.iter().map(|row| *row as usize) {
+                let late_from_ms = self.windows.late_from_ms(times[row]);
+                self.late_rows
+                    .add(&rows, row, late_from_ms, self.time.watermark_of(keys.hashes[row]));
+            }
+        }
         if let Some(partials) = PartialColumn::of(&batch) {
-            let in_time = filled().flat_map(|(_, rows)| rows);
-            let in_time: usize = in_time.map(|row| partials.rows_of(*row as usize)).sum();
-            self.late_rows += (partials.rows() - in_time) as u64;
             for (start, rows) in filled() {
                 let stored = rows
                     .iter()
@@ -324,7 +334,6 @@ impl WindowAggregate {
             }
             return Ok(self.panes.end_batch()?);
         }
-        self.late_rows += late as u64;
         let arguments = self.plans.iter().map(|plan| plan.argument(&batch));
         let arguments = arguments.collect::<Result<Vec<_>, _>>()?;
         for (start, rows) in filled() {
@@ -448,7 +457,7 @@ impl Operator for WindowAggregate {
         Ok(())
     }
 
-    fn take_late_rows(&mut self) -> u64 {
-        std::mem::take(&mut self.late_rows)
+    fn late_rows(&mut self) -> Option<&mut LateRows> {
+        Some(&mut self.late_rows)
     }
 }

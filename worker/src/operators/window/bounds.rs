@@ -161,6 +161,22 @@ impl WindowBounds {
         self.last_end(pane_ms).saturating_sub(1) <= self.passed(watermark_ms)
     }
 
+    /// The least watermark that closes all windows of a row with this local time.
+    #[must_use]
+    pub fn late_from_ms(&self, local_ms: i64) -> i64 {
+        self.rowtime(self.last_end(self.pane_of(local_ms)))
+    }
+
+    /// Its panes as tumbling windows.
+    #[must_use]
+    pub fn panes(self) -> Self {
+        Self {
+            size_ms: self.slide_ms,
+            cumulates: false,
+            ..self
+        }
+    }
+
     /// The greatest window end that a watermark closes: a window `[s, e)` closes when the watermark reaches `e - 1`.
     /// None if the watermark closes nothing.
     #[must_use]

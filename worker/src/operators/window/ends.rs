@@ -7,9 +7,12 @@
 //! with sessions it happens before each row that is out of order and behind the watermark. For the first row of a key by
 //! event time every row behind the watermark is late, so there it happens before each of those. The same holds in a
 //! job that calls `CURRENT_WATERMARK`, where the watermark also follows every row of a small batch.
+//!
+//! It is also announced before a row that may be later than all that the job has dropped, so that its lateness is exact.
 
 use super::bounds::WindowBounds;
-use crate::operators::END_WATERMARK;
+use crate::operators::late_rows::lateness_ms;
+use crate::operators::{END_WATERMARK, NO_WATERMARK};
 use holdfast_dataflow::graph::JobGraph;
 use holdfast_dataflow::operator::{EventTimeRole, WindowKind};
 use holdfast_dataflow::zone::Zone;
@@ -35,6 +38,10 @@ pub struct WindowEnds {
     reads_watermark: bool,
     /// The watermark interval is 0, so `CURRENT_WATERMARK` follows every row of large batches too.
     is_row_by_row: bool,
+    /// The windows that drop late rows, each with its allowed lateness.
+    dropping: Vec<(WindowBounds, i64)>,
+    /// See [`Self::set_known_lateness`].
+    known_lateness_ms: Option<u64>,
 }
 
 /// A row before which the watermark must be announced.
@@ -66,8 +73,16 @@ impl WindowEnds {
                     kind,
                     zone,
                     allowed_lateness_ms,
-                } => ends.add(kind, zone, allowed_lateness_ms),
-                EventTimeRole::AssignsWindows(kind, zone) if closes_assigned => ends.add(kind, zone, 0),
+                } => {
+                    let windows = ends.add(kind, zone, allowed_lateness_ms);
+                    ends.dropping
+                        .extend(windows.map(|windows| (windows, allowed_lateness_ms)));
+                }
+                EventTimeRole::AssignsWindows(kind, zone) if closes_assigned => {
+                    // A row has a copy for each of its windows, so it is late once the first has ended.
+                    let windows = ends.add(kind, zone, 0);
+                    ends.dropping.extend(windows.map(|windows| (windows.panes(), 0)));
+                }
                 EventTimeRole::DropsBehind => ends.has_deduplication = true,
                 EventTimeRole::DropsReached => drops_reached = true,
                 EventTimeRole::OrdersRows => ends.has_time_order = true,
@@ -80,24 +95,50 @@ impl WindowEnds {
         if ends.has_sessions {
             // Windows of a millisecond group what sessions have emitted, which is never late.
             ends.regular.retain(|windows| windows.size_ms > 1);
+            ends.dropping.retain(|(windows, _)| windows.size_ms > 1);
         }
         // Such an operator needs the same announcements as sessions.
         ends.has_sessions |= drops_reached;
         ends
     }
 
-    fn add(&mut self, kind: WindowKind, zone: Zone, allowed_lateness_ms: i64) {
+    /// Returns the bounds of regular windows.
+    fn add(&mut self, kind: WindowKind, zone: Zone, allowed_lateness_ms: i64) -> Option<WindowBounds> {
         self.has_sessions |= matches!(kind, WindowKind::Session { .. });
         // Windows that cannot be made are refused where their operator is built.
-        let Ok(windows) = WindowBounds::new(kind).map(|windows| windows.in_zone(zone)) else {
-            return;
-        };
+        let windows = WindowBounds::new(kind).ok()?.in_zone(zone);
         if allowed_lateness_ms != 0 {
             self.regular.push(windows.shifted(allowed_lateness_ms));
         }
         if !self.regular.iter().any(|known| known.same_ends(&windows)) {
             self.regular.push(windows);
         }
+        Some(windows)
+    }
+
+    /// Sets the greatest lateness among the source's rows that the job has dropped. `None` if no operator drops its rows.
+    pub fn set_known_lateness(&mut self, lateness_ms: Option<u64>) {
+        self.known_lateness_ms = lateness_ms;
+    }
+
+    /// Whether a row may be later than all that the job has dropped. The other operators that drop rows get the exact watermark
+    /// for every late row.
+    fn exceeds_known_lateness(
+        &self,
+        time_ms: i64,
+        local_ms: impl Fn(&WindowBounds) -> i64,
+        watermark_ms: i64,
+    ) -> bool {
+        let Some(known_ms) = self.known_lateness_ms.filter(|_| time_ms <= watermark_ms) else {
+            return false;
+        };
+        let of_windows = self.dropping.iter().map(|(windows, allowed_ms)| {
+            windows
+                .late_from_ms(local_ms(windows))
+                .saturating_add(*allowed_ms)
+        });
+        let mut late_from = of_windows.chain(self.has_deduplication.then(|| time_ms.saturating_add(1)));
+        late_from.any(|late_from_ms| lateness_ms(late_from_ms, watermark_ms) > known_ms)
     }
 
     /// The same for a source with this `pipeline.auto-watermark-interval`.
@@ -143,17 +184,19 @@ impl WindowEnds {
         ends.map(move |windows| windows.closed_end(watermark_ms).unwrap_or(i64::MIN))
     }
 
-    /// Whether a window that a row of this or a later time belongs to may end by `watermark_ms`, but not yet by `announced_ms`.
+    /// Whether a window that a row of this or a later time belongs to may end by `watermark_ms`, but not yet by `announced_ms`,
+    /// or such a row may be the latest so far.
     #[must_use]
     pub fn any_between(&self, time_ms: i64, announced_ms: i64, watermark_ms: i64) -> bool {
         // Where clocks are turned back, a later row has an earlier time on them.
         let least_local_ms =
             |windows: &WindowBounds| windows.passed(time_ms.saturating_sub(1)).saturating_add(1);
-        watermark_ms > announced_ms
-            && (self.reads_watermark
-                || (self.has_deduplication || self.has_time_order) && time_ms < watermark_ms
-                || self.may_touch_session(time_ms, watermark_ms)
-                || self.regular_between(least_local_ms, announced_ms, watermark_ms))
+        self.exceeds_known_lateness(time_ms, least_local_ms, watermark_ms)
+            || watermark_ms > announced_ms
+                && (self.reads_watermark
+                    || (self.has_deduplication || self.has_time_order) && time_ms < watermark_ms
+                    || self.may_touch_session(time_ms, watermark_ms)
+                    || self.regular_between(least_local_ms, announced_ms, watermark_ms))
     }
 
     /// Whether a row is behind the watermark, and not behind the one that was announced.
@@ -190,20 +233,30 @@ impl WindowEnds {
         let mut cuts = Vec::new();
         let mut greatest_ms = before_ms;
         let mut watermark_ms = watermark(greatest_ms);
+        // A periodic announcement may have been held back, so only a cut is sure to precede the row.
+        let mut last_cut_ms = NO_WATERMARK;
         for (row, (time_ms, mark_ms)) in rows.enumerate() {
             let local_ms = |windows: &WindowBounds| windows.zone.to_local_ms(time_ms);
             // Without a delay, rows in order touch the watermark all the time: each would become a batch of its own.
             let is_for_session = mark_ms < greatest_ms && self.may_touch_session(time_ms, watermark_ms);
-            if watermark_ms > announced_ms
-                && (is_for_session
-                    || self.has_time_order && time_ms < watermark_ms
-                    || self.reads_watermark
-                        && (follows_rows || (announced_ms + 1..=watermark_ms).contains(&time_ms))
-                    || self.is_late_for_deduplication(time_ms, announced_ms, watermark_ms)
-                    || time_ms <= watermark_ms && self.regular_between(local_ms, announced_ms, watermark_ms))
+            let is_latest =
+                watermark_ms > last_cut_ms && self.exceeds_known_lateness(time_ms, local_ms, watermark_ms);
+            if is_latest
+                || watermark_ms > announced_ms
+                    && (is_for_session
+                        || self.has_time_order && time_ms < watermark_ms
+                        || self.reads_watermark
+                            && (follows_rows || (announced_ms + 1..=watermark_ms).contains(&time_ms))
+                        || self.is_late_for_deduplication(time_ms, announced_ms, watermark_ms)
+                        || time_ms <= watermark_ms
+                            && self.regular_between(local_ms, announced_ms, watermark_ms))
             {
-                cuts.push(WatermarkCut { row, watermark_ms });
-                announced_ms = watermark_ms;
+                announced_ms = announced_ms.max(watermark_ms);
+                last_cut_ms = announced_ms;
+                cuts.push(WatermarkCut {
+                    row,
+                    watermark_ms: announced_ms,
+                });
             }
             if mark_ms > greatest_ms {
                 greatest_ms = mark_ms;
@@ -218,7 +271,6 @@ impl WindowEnds {
 mod tests {
     #![allow(clippy::unwrap_used)]
     use super::*;
-    use crate::operators::NO_WATERMARK;
     use holdfast_dataflow::operator::WindowKind;
     use proptest::prelude::*;
 
@@ -327,6 +379,25 @@ mod tests {
             [(2, 9)],
             "a window closes with its last millisecond"
         );
+    }
+
+    #[test]
+    fn only_a_row_that_exceeds_the_known_lateness_needs_the_exact_watermark() {
+        let cuts_beyond = |known_ms| {
+            let mut ends = ends(10);
+            ends.dropping.push((ends.regular[0], 0));
+            ends.set_known_lateness(known_ms);
+            // The first window closes at 9, so the three rows of it are late by 4, 6 and 9.
+            let rows = [12, 3, 14, 3, 17, 3].map(|time_ms| (time_ms, time_ms));
+            let cuts = ends.cuts(rows.into_iter(), NO_WATERMARK, NO_WATERMARK, |mark| mark);
+            cuts.iter()
+                .map(|cut| (cut.row, cut.watermark_ms))
+                .collect::<Vec<_>>()
+        };
+        assert_eq!(cuts_beyond(Some(0)), [(1, 12), (3, 14), (5, 17)]);
+        assert_eq!(cuts_beyond(Some(6)), [(1, 12), (5, 17)]);
+        assert_eq!(cuts_beyond(Some(9)), [(1, 12)]);
+        assert_eq!(cuts_beyond(None), [(1, 12)]);
     }
 
     #[test]

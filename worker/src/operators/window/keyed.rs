@@ -35,7 +35,7 @@ use crate::operators::time::from_millis;
 use crate::operators::unknown_retractions::UnknownRetractions;
 use crate::operators::user_aggregate::{GroupPlace, MixedInput, MixedResults, UserCalls};
 use crate::operators::{
-    Collector, Operator, OperatorError, OperatorPoll, RuntimeProperties, batch_of, maintain,
+    Collector, LateRows, Operator, OperatorError, OperatorPoll, RuntimeProperties, batch_of, maintain,
 };
 use crate::state::bytes::{StateReader, StateWriter};
 use crate::state::table::{EntryIndex, StateTable, StateValue};
@@ -80,7 +80,7 @@ pub(in crate::operators) struct KeyedWindows<V: StateValue> {
     /// Sessions that have ended, and how many bytes of the first one's rows have come out.
     ended: VecDeque<OpenWindow>,
     emitted_bytes: usize,
-    late_rows: u64,
+    late_rows: LateRows,
     /// Rows that were accumulated more than once, since the last warning.
     repeated_rows: u64,
     unknown: UnknownRetractions,
@@ -276,7 +276,7 @@ impl<V: StateValue + BorrowMut<KeyWindows>> KeyedWindows<V> {
             step: None,
             ended: VecDeque::new(),
             emitted_bytes: 0,
-            late_rows: 0,
+            late_rows: LateRows::default(),
             repeated_rows: 0,
             unknown,
             spec: spec.clone(),
@@ -319,7 +319,13 @@ impl<V: StateValue + BorrowMut<KeyWindows>> KeyedWindows<V> {
                     self.assign_windows(slot, at, &windows, watermark_ms, &mut batch)?
                 }
             };
-            self.late_rows += u64::from(!is_placed);
+            if !is_placed {
+                let late_from_ms = match self.shape {
+                    WindowShape::Sessions(gap_ms) => self.shape.due_ms(times[row].saturating_add(gap_ms)),
+                    WindowShape::Fixed(windows) => windows.late_from_ms(times[row]),
+                };
+                self.late_rows.add(rows, row, late_from_ms, watermark_ms);
+            }
         }
         self.unknown.report()?;
         self.report_repeated_rows();
@@ -705,7 +711,7 @@ impl<V: StateValue + BorrowMut<KeyWindows>> Operator for KeyedWindows<V> {
         Ok(())
     }
 
-    fn take_late_rows(&mut self) -> u64 {
-        std::mem::take(&mut self.late_rows)
+    fn late_rows(&mut self) -> Option<&mut LateRows> {
+        Some(&mut self.late_rows)
     }
 }

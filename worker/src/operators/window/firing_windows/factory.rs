@@ -12,7 +12,7 @@ use crate::operators::window::bounds::WindowBounds;
 use crate::operators::window::clock::WindowClock;
 use crate::operators::window::factory::aggregate_fields;
 use crate::operators::window::keyed::aggregate_calls;
-use crate::operators::{Operator, OperatorError};
+use crate::operators::{LateRows, Operator, OperatorError};
 use crate::state::StateError;
 use crate::state::table::StateTable;
 use arrow::datatypes::{Field, FieldRef};
@@ -75,7 +75,7 @@ impl FiringWindows {
             restored: None,
             pending: VecDeque::new(),
             step: None,
-            late_rows: 0,
+            late_rows: LateRows::default(),
             unknown: context.unknown_retractions(false),
         })
     }

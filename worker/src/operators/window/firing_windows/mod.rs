@@ -31,7 +31,9 @@ use crate::keys::canonical::{KeyBatch, KeyDecoder};
 use crate::keys::row::RowDecoder;
 use crate::operators::unknown_retractions::UnknownRetractions;
 use crate::operators::user_aggregate::{GroupPlace, MixedInput, UserCalls};
-use crate::operators::{Collector, Operator, OperatorError, OperatorPoll, RuntimeProperties, maintain};
+use crate::operators::{
+    Collector, LateRows, Operator, OperatorError, OperatorPoll, RuntimeProperties, maintain,
+};
 use crate::state::table::scan::TableScan;
 use crate::state::table::{EntryIndex, SmallBytes, StateTable};
 use crate::state::{KeyedState, StateError};
@@ -70,7 +72,7 @@ pub(in crate::operators) struct FiringWindows {
     /// Rows that no step has accepted yet, such as the rest of a batch whose firings did not fit one step.
     pending: VecDeque<RowBatch>,
     step: Option<PendingFirings>,
-    late_rows: u64,
+    late_rows: LateRows,
     unknown: UnknownRetractions,
 }
 
@@ -115,7 +117,7 @@ impl FiringWindows {
                 watermark_ms: self.time.watermark_of(self.keys.hashes[index]),
                 adds: rows.kind(index).is_accumulate(),
             };
-            self.assign(&row, &mut input, firings)?;
+            self.assign(rows, &row, &mut input, firings)?;
         }
         self.unknown.report()?;
         Ok(())
@@ -124,6 +126,7 @@ impl FiringWindows {
     /// Applies a row to its windows that have not expired, and fires them or sets their timers.
     fn assign(
         &mut self,
+        rows: &RowBatch,
         row: &IncomingRow,
         input: &mut MixedInput<'_>,
         firings: &mut Firings<'_>,
@@ -131,7 +134,9 @@ impl FiringWindows {
         let (bounds, lateness_ms) = (self.bounds, self.firing.allowed_lateness_ms());
         let next = |closed| bounds.next_end(bounds.pane_of(row.time_ms), closed);
         let Some(first) = next(bounds.closed_end(row.watermark_ms.saturating_sub(lateness_ms))) else {
-            self.late_rows += 1;
+            let late_from_ms = bounds.late_from_ms(row.time_ms).saturating_add(lateness_ms);
+            self.late_rows
+                .add(rows, row.index, late_from_ms, row.watermark_ms);
             return Ok(());
         };
         let ends = || std::iter::successors(Some(first), |end_ms| next(Some(*end_ms)));
@@ -408,7 +413,7 @@ impl Operator for FiringWindows {
         Ok(())
     }
 
-    fn take_late_rows(&mut self) -> u64 {
-        std::mem::take(&mut self.late_rows)
+    fn late_rows(&mut self) -> Option<&mut LateRows> {
+        Some(&mut self.late_rows)
     }
 }
