@@ -50,6 +50,9 @@ pub const ROW_LOG: u32 = 6;
 /// A job of this plan level omits the state that only rows after the end of an input could need.
 pub const ENDED_INPUTS: u32 = 6;
 
+/// From this level on a query can read the state of another job, and the log records which checkpoint it reads.
+pub const STATE_QUERIES: u32 = 6;
+
 /// From this level on the `DISTINCT` calls of a group share one stored set for each argument.
 pub const DISTINCT_SETS: u32 = 6;
 

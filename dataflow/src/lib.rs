@@ -33,6 +33,7 @@ pub mod retractions;
 pub mod rows;
 pub mod scan_filter;
 mod source_lag;
+pub mod state_query;
 pub mod table_check;
 mod table_lookup;
 pub mod table_reload;

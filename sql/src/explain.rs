@@ -4,6 +4,7 @@ use crate::{sqltext, types};
 use arrow::datatypes::Schema;
 use holdfast_dataflow::graph::{Edge, JobGraph, Partitioning};
 use holdfast_dataflow::operator::ExplainContext;
+use holdfast_dataflow::state_query::shown_settings;
 use holdfast_dataflow::zone::Zone;
 use std::fmt::Write;
 
@@ -14,7 +15,7 @@ pub fn explain(graph: &JobGraph) -> String {
         "job {}: parallelism {}, max parallelism {}\n",
         graph.name, graph.parallelism, graph.max_parallelism
     );
-    for (key, value) in &graph.settings {
+    for (key, value) in &shown_settings(&graph.settings) {
         let _ = writeln!(out, "  set {key} = {value}");
         // Users set a zone to get days from local midnight, and do not get them over a plain TIMESTAMP.
         if key == "table.local-time-zone" && Zone::parse(value).is_ok_and(|zone| !zone.is_utc()) {

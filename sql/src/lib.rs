@@ -45,7 +45,8 @@ pub use parse::statement::StopMode;
 pub use parse::variables::{ColumnShifts, SubstitutedScript, is_variable_name, substitute};
 pub use session::{
     AnalyzedScript, CatalogScript, JobKind, JobScript, ScriptStep, SqlSession, StopJob, ensure_catalog,
-    export_catalogs, functions, with_function_pins, with_stored_secrets, without_stored_definitions,
+    export_catalogs, functions, queryable_state, with_function_pins, with_stored_secrets,
+    without_stored_definitions,
 };
 pub use settings::setting_has_effect;
 pub use types::name as type_name;
@@ -93,6 +94,13 @@ fn corrected_plan(sql: &str, base: &Configuration, registry: &dyn ConnectorRegis
 fn plan_once(sql: &str, base: &Configuration, registry: &dyn ConnectorRegistry) -> Result<JobGraph> {
     with_script(sql, registry, |script| {
         script.catalog = catalog::Catalog::with_rules(settings::plan_rules(base));
+        if let Some(job) = session::queried_job::queried_job(base)? {
+            script
+                .catalog
+                .queried
+                .known
+                .insert(job.reference, job.state.into());
+        }
         script.read(sql)?;
         script.finish(base, registry)
     })

@@ -87,6 +87,15 @@ impl SessionSettings {
                 let text = format!("'{key}' is set by a rescale: set 'parallelism.default' instead");
                 return Err(PlanError::of_kind(PlanErrorKind::Configuration, pos, text));
             }
+            _ if [
+                options::QUERIED_CHECKPOINT.info.key,
+                options::QUERIED_PLAN.info.key,
+            ]
+            .contains(&name) =>
+            {
+                let text = format!("'{key}' is set by the cluster: set 'state.query.job' instead");
+                return Err(PlanError::of_kind(PlanErrorKind::Configuration, pos, text));
+            }
             _ if name == options::TAKEOVER_CUT.info.key => {
                 let text = format!("'{key}' is set by `holdfast takeover`: remove this SET");
                 return Err(PlanError::of_kind(PlanErrorKind::Configuration, pos, text));
@@ -131,6 +140,11 @@ impl SessionSettings {
         self.written
             .get(key)
             .is_some_and(|value| value.eq_ignore_ascii_case(word))
+    }
+
+    /// The job whose state the queries read.
+    pub(crate) fn queried_job(&self) -> Option<&String> {
+        self.written.get(options::QUERIED_JOB.info.key)
     }
 
     /// Whether a key of early or late firing is set.

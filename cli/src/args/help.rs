@@ -67,6 +67,7 @@ const EXAMPLES: &[&str] = &[
     "run --detach sales.sql",
     "run sales.sql --from-savepoint s3://backups/sales/savepoint-1c1da6-4be0f1a29c77",
     "sql --init tables.sql",
+    "sql --job sales",
     "explain sales.sql",
     "test sales.sql tests/sales --junit results.xml",
     "test sales.sql tests/sales/refund --record",

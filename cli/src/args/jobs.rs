@@ -39,6 +39,9 @@ pub struct SqlArgs {
     /// A script to run instead of the prompt; the jobs of its INSERTs keep running
     #[arg(long, short, value_name = "FILE.sql")]
     pub file: Option<PathBuf>,
+    /// Query this job's state at its latest checkpoint, by the names of its script; SHOW TABLES lists them
+    #[arg(long, value_name = "JOB")]
+    pub job: Option<String>,
     /// Init files and variables
     #[command(flatten)]
     pub inputs: ScriptInputs,

@@ -10,6 +10,7 @@ pub mod plan;
 pub mod resolve;
 pub mod running;
 pub mod script;
+mod state_tables;
 pub mod submit;
 mod variables;
 

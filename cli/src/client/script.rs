@@ -1,18 +1,20 @@
 //! The scripts that a session has read, and the mapping of an error's position back to them.
 
-use super::catalog;
 use super::functions::FunctionSources;
 use super::variables::ScriptVariables;
+use super::{catalog, state_tables};
 use crate::args::{ClusterTarget, ScriptInputs};
 use crate::error::CliError;
 use crate::output::printable;
 use holdfast_common::config::Configuration;
 use holdfast_common::config::load::from_flag;
+use holdfast_common::config::options::QUERIED_JOB;
 use holdfast_common::limits::SQL_TEXT_BYTES_MAX;
 use holdfast_common::secrets::hide_script;
 use holdfast_dataflow::connector::ConnectorRegistry;
 use holdfast_runner::LocalResolver;
 use holdfast_sql::{AnalyzedScript, ColumnShifts, SqlSession};
+use std::borrow::Cow;
 use std::io::Read;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -63,7 +65,7 @@ struct SessionPart {
 pub struct ScriptFile {
     name: String,
     text: String,
-    /// What it asks for, unless that depends on the cluster's persistent catalogs or on user-defined functions.
+    /// What it asks for, unless that depends on the cluster's persistent catalogs or jobs, or on user-defined functions.
     pub script: Option<SqlScript>,
 }
 
@@ -76,8 +78,11 @@ impl ScriptFile {
         let name = script_name(file);
         let text = read_script(file)?;
         let (script, outcome) = SqlScript::default().attempt(&text, ScriptOrigin::File(name.clone()));
-        let script = match script.session.has_consulted_catalog() || script.session.has_consulted_functions()
-        {
+        let session = &script.session;
+        let needs_cluster = session.has_consulted_catalog()
+            || session.has_consulted_functions()
+            || session.unresolved_job().is_some();
+        let script = match needs_cluster {
             true => None,
             false => Some(outcome.and_then(|()| script.reported().with_purpose())?),
         };
@@ -142,6 +147,20 @@ impl SqlScript {
             settings.set_for_job(&entry.key, &entry.value)?;
         }
         Ok(settings)
+    }
+
+    /// Lets the following statements query the state of a job, as `SET 'state.query.job'` does.
+    ///
+    /// # Errors
+    /// If the text means no job of the cluster, or several.
+    pub async fn querying(mut self, job: &str, target: &ClusterTarget) -> Result<Self, CliError> {
+        let tables = state_tables::fetch(target, job).await?;
+        self.session.job_states.insert(job.trim().to_owned(), tables);
+        self.then_statement(&format!(
+            "SET '{}' = '{}';",
+            QUERIED_JOB.info.key,
+            job.replace('\'', "''")
+        ))
     }
 
     /// Takes the values of `--var`, and reads the files of `--init`. The result has the steps of all these files.
@@ -238,14 +257,16 @@ impl SqlScript {
             .await
     }
 
-    /// Reads a typed statement after this script, with the persistent catalogs as they are now.
+    /// Reads a typed statement after this script, with the persistent catalogs and the queried job as they are now.
     pub async fn then_typed(&mut self, text: &str, target: &ClusterTarget) -> Result<Self, CliError> {
         self.has_catalog = false;
+        self.session.job_states.clear();
         self.then_on(target, text, ScriptOrigin::Typed(text.to_owned()))
             .await
     }
 
-    /// The cluster is asked only for a text that looks into its persistent catalogs, or uses a user-defined function.
+    /// The cluster is asked only for a text that looks into its persistent catalogs or a job's state, or uses a user-defined
+    /// function.
     async fn then_on(
         &self,
         target: &ClusterTarget,
@@ -284,8 +305,27 @@ impl SqlScript {
         outcome.map(|()| next.reported())
     }
 
-    /// As [`Self::attempt`], with the text's user-defined functions resolved.
+    /// As [`Self::attempt_with_functions`], with the tables of the jobs whose state the text queries.
     async fn attempt_on(
+        &self,
+        target: &ClusterTarget,
+        text: &str,
+        origin: ScriptOrigin,
+    ) -> Result<(Self, Result<(), CliError>), CliError> {
+        let mut start = Cow::Borrowed(self);
+        loop {
+            let (next, outcome) = start.attempt_with_functions(target, text, origin.clone()).await?;
+            let unresolved = next.session.unresolved_job();
+            let Some(job) = unresolved.filter(|_| self.offline_connectors.is_none()) else {
+                return Ok((next, outcome));
+            };
+            let tables = state_tables::fetch(target, job).await?;
+            start.to_mut().session.job_states.insert(job.to_owned(), tables);
+        }
+    }
+
+    /// As [`Self::attempt`], with the text's user-defined functions resolved.
+    async fn attempt_with_functions(
         &self,
         target: &ClusterTarget,
         text: &str,

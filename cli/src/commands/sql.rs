@@ -11,9 +11,11 @@ use std::path::Path;
 pub async fn sql(args: &SqlArgs) -> Result<Exit, CliError> {
     let mut runner =
         ScriptRunner::new(args.target.clone(), AfterSubmit::Leave).with_settings(&args.define)?;
-    let init = SqlScript::with_flags(&args.define)
-        .with_inputs(&args.inputs, &args.target)
-        .await?;
+    let mut init = SqlScript::with_flags(&args.define);
+    if let Some(job) = &args.job {
+        init = init.querying(job, &args.target).await?;
+    }
+    let init = init.with_inputs(&args.inputs, &args.target).await?;
     let piped = (!std::io::stdin().is_terminal()).then_some(Path::new(STANDARD_INPUT));
     let script = match args.file.as_deref().or(piped) {
         Some(file) => Some(init.then_file(file, &args.target).await?),

@@ -31,6 +31,7 @@ A statement ends with a semicolon.
   DESCRIBE t                    shows the columns
   SHOW JOBS, DESCRIBE JOB 'id', STOP JOB 'id' [WITH SAVEPOINT] [WITH DRAIN]
   SET ['key' = 'value'], RESET ['key']
+  SET 'state.query.job' = 'name'                               queries a job's state
   CLEAR, HELP, QUIT";
 
 /// What a command does about the jobs of INSERTs, once all steps are done.

@@ -49,6 +49,7 @@ mod routing;
 mod script_results;
 mod server;
 mod sql_gateway;
+mod state_queries;
 mod submit;
 mod summaries;
 mod table_checks;
@@ -91,6 +92,7 @@ pub(crate) struct Api {
     user_code: user_code::UserCodeGate,
     history: history::MetricsHistory,
     outdated_plans: outdated_plans::OutdatedPlans,
+    queryable_states: state_queries::QueryableStates,
     retaining_slots: replication_slots::RetainingSlots,
     recoveries: parking_lot::Mutex<metrics::RecoveryDurations>,
     /// Events of the timeline that the log does not have yet.
@@ -128,6 +130,7 @@ impl Api {
             user_code: user_code::UserCodeGate::new(user_code::UserCodePolicy::new(&deps.config, protection)),
             history: history::MetricsHistory::default(),
             outdated_plans: outdated_plans::OutdatedPlans::default(),
+            queryable_states: state_queries::QueryableStates::default(),
             retaining_slots: replication_slots::RetainingSlots::default(),
             recoveries: parking_lot::Mutex::default(),
             unwritten: tokio::sync::watch::Sender::default(),

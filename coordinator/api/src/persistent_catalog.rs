@@ -3,7 +3,7 @@
 use super::forward::Buffered;
 use super::submit::{idempotency_key, sql_text};
 use super::user_code::{ScriptAuthor, read_with_functions, require_artifacts};
-use super::{Api, ApiError, ApiState, JsonResult, access};
+use super::{Api, ApiError, ApiState, JsonResult, access, state_queries};
 use axum::extract::State;
 use axum::http::{Extensions, HeaderMap, Method, StatusCode};
 use axum::routing::get;
@@ -139,7 +139,16 @@ async fn read_with(
     text: &str,
 ) -> Result<(SqlSession, Result<AnalyzedScript, PlanError>), ApiError> {
     session.catalog = with_configured(api, store);
-    read_with_functions(api, author, session, text).await
+    // A job may have been updated since the session's last statement.
+    session.job_states.clear();
+    loop {
+        let (next, read) = read_with_functions(api, author, session.clone(), text).await?;
+        let Some(job) = read.as_ref().err().and(next.unresolved_job()) else {
+            return Ok((next, read));
+        };
+        let tables = state_queries::resolve_tables(api, job).await?;
+        session.job_states.insert(job.to_owned(), tables);
+    }
 }
 
 /// Reads statements with the current catalogs, and returns the session after them. Only statements that look into the

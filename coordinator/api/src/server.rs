@@ -256,6 +256,7 @@ fn needs_leader() -> Router<Arc<Api>> {
         .route("/checkpoints/fsck", get(super::damage::fsck_forgotten))
         .route("/checkpoints/leftovers", get(super::leftovers::list))
         .route("/checkpoints/leftovers/{id}", delete(super::leftovers::delete))
+        .route("/jobs/{job}/state-tables", get(super::state_queries::tables))
         .route("/jobs/{job}/timeline", get(timeline::job_timeline))
         .route("/jobs/{job}/exceptions", get(jobs::exceptions))
         .route("/jobs/{job}/result", get(results::page))

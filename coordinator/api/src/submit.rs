@@ -8,7 +8,7 @@ use super::operations::other_jobs::{has_name_by_chance, slot_of_sibling};
 use super::persistent_catalog::{self, read_statements, require_secrets};
 use super::recovery::require_data_served;
 use super::user_code::{ScriptAuthor, admit_plan, require_artifacts};
-use super::{Api, ApiError, ApiState, access, script_results};
+use super::{Api, ApiError, ApiState, access, script_results, state_queries};
 use axum::Json;
 use axum::extract::{Query, State};
 use axum::http::{HeaderMap, StatusCode, header};
@@ -134,7 +134,7 @@ pub(super) async fn planned_with(
         let set = value.map(|value| base.set(key, &value.to_string())).transpose();
         set.map_err(|error| ApiError::bad_request(error.to_string()))?;
     }
-    let mut planned = api.deps.planner.plan_script(sql, base).await?;
+    let mut planned = state_queries::plan_script(api, sql, base).await?;
     admit_plan(api, &mut planned)?;
     if fixed.max_parallelism.is_none() {
         Arc::make_mut(&mut planned.graph).choose_key_groups();
@@ -404,6 +404,30 @@ pub(crate) async fn submit(
 
 /// Logs a job. Returns its id, and whether the log had it before.
 async fn propose_job(
+    api: &Api,
+    sql: &str,
+    mut planned: PlannedJob,
+    key: Option<String>,
+    options: SubmitOptions,
+) -> Result<(JobId, bool), ApiError> {
+    let mut tries = 1;
+    loop {
+        state_queries::read_latest_checkpoint(api, &mut planned)?;
+        let outcome = propose_plan(api, sql, planned.clone(), key.clone(), options.clone()).await;
+        let is_rejected = outcome
+            .as_ref()
+            .is_err_and(|error| error.status() == StatusCode::CONFLICT);
+        if !is_rejected
+            || tries == state_queries::CHECKPOINT_TRIES_MAX
+            || !state_queries::has_lost_checkpoint(api, &planned)
+        {
+            return outcome;
+        }
+        tries += 1;
+    }
+}
+
+async fn propose_plan(
     api: &Api,
     sql: &str,
     planned: PlannedJob,

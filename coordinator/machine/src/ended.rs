@@ -85,6 +85,8 @@ impl State {
             "it has not ended"
         } else if job.operations.iter().any(Operation::is_open) {
             "its savepoint is being copied"
+        } else if self.open_queries(job).next().is_some() {
+            "a query reads its state"
         } else if is_uncommitted && !is_given_up && !self.has_successor_that_ran(job) {
             "the output of its last checkpoint is not committed yet"
         } else {

@@ -167,6 +167,7 @@ fn submit(state: &mut State, command: &Command) -> ApplyResult {
             other.id
         )));
     }
+    crate::queries::admit(state, *id, settings)?;
     let mut job = Job {
         id: *id,
         name: name.clone(),
@@ -198,6 +199,7 @@ fn submit(state: &mut State, command: &Command) -> ApplyResult {
         exceptions: VecDeque::new(),
         next_checkpoint: CheckpointId(1),
         checkpoints: std::collections::BTreeMap::new(),
+        queries: std::collections::BTreeMap::new(),
         checkpoint_stats: crate::state::CheckpointStats::default(),
         idempotency_key: idempotency_key.clone(),
         last_reports: Bytes::new(),

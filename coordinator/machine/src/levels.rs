@@ -33,3 +33,5 @@ pub(crate) const CHECKPOINT_DEFECTS: u32 = 6;
 pub(crate) const COMMITS_GIVEN_UP: u32 = 6;
 /// The checkpoint that a cancelled job keeps by default counts when the history is cut, and can always expire.
 pub(crate) const CANCELLED_STATE: u32 = 6;
+/// The state has the checkpoints that queries of a job's state read.
+pub(crate) const STATE_QUERIES: u32 = 6;

@@ -24,6 +24,7 @@ mod kv;
 mod levels;
 mod losses;
 pub mod operations;
+pub mod queries;
 pub mod recovery;
 pub mod recovery_wait;
 pub mod restore;

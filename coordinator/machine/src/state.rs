@@ -164,6 +164,9 @@ pub struct Job {
     pub next_checkpoint: CheckpointId,
     /// Completed checkpoints that are retained or retired but not yet forgotten.
     pub checkpoints: BTreeMap<CheckpointId, Checkpoint>,
+    /// The jobs that query its state, each with the checkpoint that it reads. Those that have ended are removed when the next one
+    /// is added, so read [`State::open_queries`]. From feature level 6 on.
+    pub queries: BTreeMap<JobId, CheckpointId>,
     /// Counters and history for REST.
     pub checkpoint_stats: CheckpointStats,
     pub idempotency_key: Option<String>,

@@ -62,16 +62,18 @@ fn unneeded(job: &Job, retention: Retention) -> Vec<CheckpointId> {
         .collect()
 }
 
-/// What may be deleted now: objects of retired checkpoints that are not `deleted` yet, and orphans below `orphans_below`. `None`
-/// if nothing.
+/// What may be deleted now: objects of retired checkpoints that are neither `deleted` yet nor `queried`, and orphans below
+/// `orphans_below`. `None` if nothing.
 #[must_use]
 pub fn to_collect(
     job: &Job,
     deleted: &BTreeSet<CheckpointId>,
+    queried: &BTreeSet<CheckpointId>,
     orphans_below: Option<CheckpointId>,
 ) -> Option<CollectWork> {
     let stored_ones = job.checkpoints.values().filter(|c| !deleted.contains(&c.id));
-    let (retired, kept): (Vec<&Checkpoint>, Vec<&Checkpoint>) = stored_ones.partition(|c| c.is_retired());
+    let (retired, kept): (Vec<&Checkpoint>, Vec<&Checkpoint>) =
+        stored_ones.partition(|c| c.is_retired() && !queried.contains(&c.id));
     if retired.is_empty() && orphans_below.is_none() {
         return None;
     }

@@ -118,6 +118,17 @@ impl JoinTime {
 }
 
 impl JoinSpec {
+    /// Whether a side keeps the rows whose key equals nothing. A before image that has only the primary key looks like one.
+    #[must_use]
+    pub fn keeps_null_keys(&self, side: usize) -> bool {
+        let emits_unpaired = matches!(
+            (self.kind, side),
+            (JoinKind::Full, _) | (JoinKind::Left | JoinKind::Anti, 0) | (JoinKind::Right, 1)
+        );
+        let own = &self.sides[side];
+        own.checks_null_keys && (emits_unpaired || own.forwards_deletes.is_some())
+    }
+
     fn bound(&self) -> String {
         match self.time {
             None => self.sides.iter().map(|side| ttl(side.ttl_ms)).collect(),

@@ -1284,6 +1284,17 @@ pub struct Job {
     pub blocking_loss: ::core::option::Option<BlockingLoss>,
     #[prost(uint64, repeated, tag = "201")]
     pub accepted_losses: ::prost::alloc::vec::Vec<u64>,
+    /// From feature level 6 on.
+    #[prost(message, repeated, tag = "220")]
+    pub queries: ::prost::alloc::vec::Vec<StateQuery>,
+}
+/// A job that reads a checkpoint of another one.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct StateQuery {
+    #[prost(bytes = "bytes", tag = "1")]
+    pub job: ::prost::bytes::Bytes,
+    #[prost(uint64, tag = "2")]
+    pub checkpoint: u64,
 }
 /// Why a job waits for workers with more memory.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]

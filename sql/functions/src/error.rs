@@ -42,6 +42,9 @@ pub enum PlanErrorKind {
     InvalidSource { table: String },
     /// A table's connector cannot write it.
     InvalidSink { table: String },
+    /// The script queries the state of a job whose tables the caller has yet to supply. `job` is the value of
+    /// `state.query.job`.
+    UnresolvedJob { job: String },
     /// The system lacks a resource that planning needs.
     System,
 }

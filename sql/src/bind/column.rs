@@ -182,7 +182,8 @@ impl ExprScope<'_> {
         }
         let names = schema.fields().iter().map(|f| f.name().as_str());
         let columns = hint(&name.value, "columns", names);
-        PlanError::new(pos, format!("unknown column '{}'{columns}", name.value))
+        let omission = self.catalog.queried.omission_of(&name.value);
+        PlanError::new(pos, format!("unknown column '{}'{omission}{columns}", name.value))
     }
 }
 

@@ -9,6 +9,7 @@ mod legacy_options;
 mod like;
 mod persistent;
 mod protobuf;
+mod queried;
 mod replace;
 mod table;
 mod user_code;
@@ -17,6 +18,7 @@ pub(crate) use databases::{CatalogDescription, DatabaseName, FullName, default_d
 pub(crate) use external::{CatalogAnswers, CatalogQuestion, CatalogSubject, DEFINITION_COMMENT};
 pub(crate) use functions::{ClassFunction, DeclaredFunction, UserFunction, UserFunctions};
 pub(crate) use persistent::{FIRST_STORED_LINE, PERSISTENT_TYPE, PersistentCatalogs};
+pub(crate) use queried::QUERIED_CONNECTOR;
 pub(crate) use table::{CatalogTable, ScanSource, scanned_table};
 pub(crate) use user_code::{FunctionAnswers, UserCode};
 
@@ -71,6 +73,7 @@ pub(crate) struct Catalog {
     /// Whether that statement is a `CREATE OR REPLACE`.
     pub replaces: bool,
     pub functions: UserFunctions,
+    pub queried: queried::QueriedTables,
     relations: BTreeMap<RelationKey, Relation>,
     /// The stored definitions that each relation has used.
     built_on: BTreeMap<RelationKey, DefinitionVersions>,
@@ -125,6 +128,13 @@ impl Catalog {
         name: &QualifiedName,
         others: impl Iterator<Item = &'a str>,
     ) -> Result<(RelationKey, Relation)> {
+        if let Some(relation) = self.queried_relation(name)? {
+            let key = RelationKey {
+                name: self.databases.full_name(name)?,
+                temporary: true,
+            };
+            return Ok((key, relation));
+        }
         let persistent = &self.databases.persistent;
         if let Some((key, relation)) = self.find(name, true)? {
             if let Some(versions) = self.built_on.get(key) {
@@ -134,6 +144,12 @@ impl Catalog {
         }
         let wanted = self.databases.full_name(name)?;
         if let Some(stored) = persistent.relation(&wanted)? {
+            if let Relation::View { plan, .. } = &stored {
+                persistent
+                    .read_views
+                    .borrow_mut()
+                    .insert(wanted.short(), Arc::clone(plan));
+            }
             let key = RelationKey {
                 name: wanted,
                 temporary: false,
@@ -156,6 +172,9 @@ impl Catalog {
         }
         if hint.is_empty() {
             hint = did_you_mean(&wanted.name, others);
+        }
+        if hint.is_empty() {
+            hint = self.queried_hint(&wanted.name);
         }
         Err(PlanError::new(name.pos, format!("unknown table '{name}'{hint}")))
     }

@@ -3,7 +3,7 @@
 use super::retractions::OperatorLineage;
 use crate::catalog::FIRST_STORED_LINE;
 use arrow::datatypes::SchemaRef;
-use datafusion_expr::Expr;
+use datafusion_expr::{Expr, LogicalPlan};
 use holdfast_dataflow::failed_rows::FailedRowRule;
 use holdfast_dataflow::identity::schema_text;
 use holdfast_dataflow::operator::OperatorSpec;
@@ -82,6 +82,7 @@ struct DagNodeInfo {
     lineage: OperatorLineage,
     retractions: RetractionRule,
     failed_rows: Option<FailedRowRule>,
+    plans: Vec<LogicalPlan>,
 }
 
 impl Dag {
@@ -203,6 +204,15 @@ impl Dag {
         &self.infos[id].lineage
     }
 
+    /// Records that lowering a logical node has ended with this operator. State queries match views with such nodes.
+    pub(super) fn add_plan(&mut self, id: usize, plan: &LogicalPlan) {
+        self.infos[id].plans.push(plan.clone());
+    }
+
+    pub(super) fn plans(&self, id: usize) -> &[LogicalPlan] {
+        &self.infos[id].plans
+    }
+
     /// Records how an operator treats retractions.
     pub(super) fn set_retractions(&mut self, id: usize, rule: RetractionRule) {
         self.infos[id].retractions = rule;
@@ -252,6 +262,7 @@ impl Dag {
                 self.nodes[id] = merged;
                 let lines = std::mem::take(&mut self.infos[input].lines);
                 self.infos[id].lines.extend(lines);
+                self.infos[id].plans = std::mem::take(&mut self.infos[input].plans);
                 self.nodes[input].inputs.clear();
             }
         }

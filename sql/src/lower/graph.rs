@@ -163,7 +163,8 @@ fn edges(dag: &Dag, parallelisms: &[u32], vertex_of: &[usize]) -> Vec<Edge> {
     edges
 }
 
-fn uids(dag: &Dag) -> Vec<String> {
+/// The uid of each operator, by its id.
+pub(super) fn uids(dag: &Dag) -> Vec<String> {
     let mut given = UidGenerator::default();
     let mut uids: Vec<String> = Vec::with_capacity(dag.nodes.len());
     for node in &dag.nodes {

@@ -23,6 +23,7 @@ mod scan_filter;
 mod side_tables;
 mod sink;
 mod slots;
+pub(crate) mod state_query;
 mod time_precision;
 mod ttl_warnings;
 pub(crate) mod unbounded_ranks;
@@ -91,6 +92,17 @@ pub(crate) fn lower(
     warnings: &mut Vec<PlanWarning>,
     rules: PlanRules,
 ) -> Result<JobGraph> {
+    lower_with_dag(inserts, config, registry, warnings, rules).map(|(graph, _)| graph)
+}
+
+/// As [`lower`], with the operators that the graph is made of.
+fn lower_with_dag(
+    inserts: Vec<BoundInsert>,
+    config: &Configuration,
+    registry: &dyn ConnectorRegistry,
+    warnings: &mut Vec<PlanWarning>,
+    rules: PlanRules,
+) -> Result<(JobGraph, Dag)> {
     let parallelism = match config
         .get_optional(&options::PARALLELISM_OVERRIDE)
         .map_err(PlanError::config)?
@@ -154,6 +166,7 @@ pub(crate) fn lower(
             insert.pos,
             rules,
         )?;
+        let plan = state_query::expand(plan, config, registry, insert.pos)?;
         queries.push((plan, insert.pos));
     }
     let optimized = sharing::optimize_together(queries, &sharing_options(&inserts, config, rules)?)?;
@@ -240,6 +253,7 @@ pub(crate) fn lower(
         graph.settings.remove(options::REUSE_SUB_PLANS.info.key);
     }
     graph.attach_descriptors(registry);
+    graph.attach_queried_checkpoint();
     if rules.local_placement {
         slots::spread_narrow_vertices(&mut graph);
     }
@@ -251,7 +265,7 @@ pub(crate) fn lower(
     graph.attach_cut().map_err(|reason| {
         PlanError::of_kind(PlanErrorKind::Configuration, Pos::default(), reason.to_string()).caused_by(reason)
     })?;
-    Ok(graph)
+    Ok((graph, dag))
 }
 
 fn sharing_options(

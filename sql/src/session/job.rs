@@ -5,7 +5,8 @@ use crate::bind::insert::{self, BoundInsert};
 use crate::bind::query::Binder;
 use crate::bind::size;
 use crate::catalog::{Catalog, CatalogTable, scanned_table};
-use crate::error::{PlanError, Pos, Result};
+use crate::error::{PlanError, PlanErrorKind, Pos, Result};
+use crate::lower::state_query::{JobStateModel, reads_job_state};
 use crate::parse::ddl::{ColumnDef, ColumnKind, CreateTable};
 use crate::parse::position::Locate;
 use crate::parse::statement::{Insert, OnConflict};
@@ -25,6 +26,8 @@ use holdfast_dataflow::operator::OperatorSpec;
 use holdfast_dataflow::watermark_alignment::WatermarkAlignment;
 use holdfast_dataflow::zone::Zone;
 use sqlparser::ast::{Ident, LimitClause, Query};
+use std::collections::BTreeMap;
+use std::sync::Arc;
 
 /// A job with its names and types resolved.
 #[derive(Clone)]
@@ -44,7 +47,13 @@ impl BoundJob {
         let mut all = Vec::new();
         let mut parts = 0_usize;
         for insert in inserts {
+            if settings.queried_job().is_some() {
+                return Err(insert_of_job_state(insert.pos));
+            }
             let bound = insert::bind(catalog, insert, settings)?;
+            if reads_job_state(&bound.plan) {
+                return Err(insert_of_job_state(insert.pos));
+            }
             parts = parts.saturating_add(size::check_optimized(&bound.plan, bound.pos, catalog.rules())?);
             size::check_parts(parts, bound.pos)?;
             all.push(bound);
@@ -149,6 +158,22 @@ impl BoundJob {
         warnings
     }
 
+    /// What the job stores, for a query of its state. `views` are those of its script.
+    pub(super) fn state_model(
+        self,
+        views: BTreeMap<String, Arc<LogicalPlan>>,
+        base: &Configuration,
+        registry: &dyn ConnectorRegistry,
+    ) -> Result<JobStateModel> {
+        JobStateModel::of(
+            self.inserts,
+            views,
+            &self.settings.over(base)?,
+            registry,
+            self.rules,
+        )
+    }
+
     pub(super) fn lower(
         mut self,
         base: &Configuration,
@@ -157,6 +182,7 @@ impl BoundJob {
         let mut config = self.settings.over(base)?;
         let is_query = matches!(self.kind, JobKind::Query { .. });
         if is_query {
+            state_query_defaults(&mut config, &self.settings)?;
             query_defaults(&mut config)?;
             // Lowering reports an invalid zone.
             let zone = Zone::of(&config).unwrap_or_default();
@@ -182,6 +208,30 @@ impl BoundJob {
             }
         }
         Ok(graph)
+    }
+}
+
+fn insert_of_job_state(pos: Pos) -> PlanError {
+    let text = "only a SELECT can read the state of a job: to run an INSERT, RESET 'state.query.job' and read other tables";
+    PlanError::new(pos, text)
+}
+
+/// A query of a job's state gives only final rows, unless it also reads an unbounded table or sets another mode.
+fn state_query_defaults(config: &mut Configuration, settings: &SessionSettings) -> Result<()> {
+    let (job, mode) = (options::QUERIED_JOB.info.key, options::RUNTIME_MODE.info.key);
+    match (config.is_set(job), settings.queried_job()) {
+        (_, Some(_)) if !config.is_set(mode) => config.set(mode, "AUTOMATIC").map_err(PlanError::config),
+        // Names were resolved without it.
+        (true, None) => {
+            let text =
+                format!("'{job}' works only in a SET statement: write one, or use `holdfast sql --job`");
+            Err(PlanError::of_kind(
+                PlanErrorKind::Configuration,
+                Pos::default(),
+                text,
+            ))
+        }
+        _ => Ok(()),
     }
 }
 

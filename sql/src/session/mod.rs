@@ -12,6 +12,7 @@ mod function;
 mod job;
 mod persistent;
 mod pins;
+pub(crate) mod queried_job;
 mod resolve;
 pub(crate) mod script;
 mod show;
@@ -19,16 +20,18 @@ mod show;
 pub use export::export_catalogs;
 pub use persistent::ensure_catalog;
 pub use pins::{with_stored_secrets, without_stored_definitions};
+pub use queried_job::queryable_state;
 pub use show::functions;
 
 use crate::catalog::{CatalogAnswers, CatalogSubject, FunctionAnswers};
-use crate::error::{PlanError, Pos};
+use crate::error::{PlanError, PlanErrorKind, Pos};
 use crate::parse::statement::StopMode;
 use crate::warning::PlanWarning;
 use excerpt::Excerpt;
 use holdfast_common::catalog::{CatalogStore, DefinitionKey, request_prefix};
 use holdfast_dataflow::catalog::CatalogRequest;
 use holdfast_dataflow::connector::ConnectorRegistry;
+use holdfast_dataflow::state_query::QueryableState;
 use holdfast_dataflow::udf::{FunctionPins, FunctionResolver};
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -49,6 +52,10 @@ pub struct SqlSession {
     pub functions: Option<Arc<dyn FunctionResolver>>,
     function_answers: FunctionAnswers,
     has_consulted_functions: bool,
+    /// The tables of the jobs whose state is queried, by the values of `state.query.job`. The caller adds those of
+    /// [`Self::unresolved_job`], and removes them when they may be out of date.
+    pub job_states: BTreeMap<String, Arc<QueryableState>>,
+    unresolved_job: Option<String>,
 }
 
 /// What a text asks for.
@@ -221,6 +228,7 @@ impl SqlSession {
             let read = crate::with_script(&sql, registry, |script| {
                 script.first_line = first_line;
                 script.catalog.external.answers = answers.clone();
+                script.catalog.queried.known.clone_from(&self.job_states);
                 script.pinned.clone_from(&pinned);
                 script.request_prefix.clone_from(&prefix);
                 script.persistent().store.replace(self.catalog.clone());
@@ -233,6 +241,10 @@ impl SqlSession {
                 function_answers = std::mem::take(&mut script.catalog.user_code().answers);
                 self.has_consulted_functions = script.catalog.user_code().needs_resolver();
                 self.has_consulted_catalog = script.persistent().is_consulted.get();
+                self.unresolved_job = match read.as_ref().map_err(PlanError::kind) {
+                    Err(PlanErrorKind::UnresolvedJob { job }) => Some(job.clone()),
+                    _ => None,
+                };
                 read.inspect_err(|_| {
                     question = script
                         .catalog
@@ -280,6 +292,8 @@ impl SqlSession {
                 functions: self.functions.take(),
                 function_answers,
                 has_consulted_functions: self.has_consulted_functions,
+                job_states: std::mem::take(&mut self.job_states),
+                unresolved_job: None,
             };
             return Ok(analyzed);
         }
@@ -297,6 +311,12 @@ impl SqlSession {
     #[must_use]
     pub fn has_consulted_functions(&self) -> bool {
         self.has_consulted_functions
+    }
+
+    /// The value of `state.query.job`, if the last [`Self::read`] has failed because [`Self::job_states`] does not have it.
+    #[must_use]
+    pub fn unresolved_job(&self) -> Option<&str> {
+        self.unresolved_job.as_deref()
     }
 
     /// The number that the first line of the next text has in errors. Lower ones belong to earlier texts.

@@ -122,17 +122,20 @@ impl ScriptAnalyzer {
         base: &Configuration,
         registry: &dyn ConnectorRegistry,
     ) -> Result<JobGraph> {
+        let graph = self.only_job()?.lower(base, registry);
+        #[cfg(feature = "testing")]
+        let graph = graph.map(crate::testing::as_planned);
+        graph
+    }
+
+    pub(super) fn only_job(&mut self) -> Result<BoundJob> {
         if let Some(second) = self.analyzed.jobs().nth(1) {
             return Err(PlanError::new(
                 second.pos,
                 "a second job begins here, but this script must contain only one job",
             ));
         }
-        let job = self.first_job.take().ok_or_else(no_job)?;
-        let graph = job.lower(base, registry);
-        #[cfg(feature = "testing")]
-        let graph = graph.map(crate::testing::as_planned);
-        graph
+        self.first_job.take().ok_or_else(no_job)
     }
 
     /// Adds the warnings about the tables and jobs that have been read.
@@ -575,6 +578,7 @@ impl ScriptAnalyzer {
                 }
             }
         }
+        self.catalog.queried.job = self.settings.queried_job().cloned();
         if drops_databases {
             self.catalog.functions.retain_existing(&self.catalog.databases);
         }

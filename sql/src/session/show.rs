@@ -14,6 +14,7 @@ use arrow::compute::kernels::comparison::{ilike, like};
 use arrow::datatypes::{Field, Fields};
 use holdfast_common::catalog::DefinitionKind::{Function, Table, View};
 use holdfast_common::secrets;
+use holdfast_dataflow::state_query::QueryableState;
 use holdfast_functions::registry;
 use sqlparser::ast::Ident;
 use std::collections::{BTreeMap, BTreeSet};
@@ -123,6 +124,11 @@ fn sorted<'a>(header: &'static str, names: impl IntoIterator<Item = &'a str>) ->
 
 fn list(catalog: &Catalog, listing: &ShowListing, pos: Pos) -> Result<ResultTable> {
     let databases = &catalog.databases;
+    if matches!(listing, ShowListing::Tables(None))
+        && let Some((_, state)) = catalog.queried.state(pos)?
+    {
+        return Ok(queried_tables(catalog, state));
+    }
     Ok(match listing {
         ShowListing::Catalogs => {
             databases.persistent.is_consulted.set(true);
@@ -177,6 +183,28 @@ fn list(catalog: &Catalog, listing: &ShowListing, pos: Pos) -> Result<ResultTabl
     })
 }
 
+/// The tables of the queried job, then the session's own.
+fn queried_tables(catalog: &Catalog, state: &QueryableState) -> ResultTable {
+    let of_job = state.tables.iter().map(|table| {
+        let keys = table.columns.iter().filter(|column| column.is_key);
+        let mut notes = table.differences.clone();
+        if !table.omitted_columns.is_empty() {
+            notes.push(format!("without {}", table.omitted_columns.join(", ")));
+        }
+        let keys = Vec::from_iter(keys.map(|column| column.name.as_str()));
+        vec![table.name.clone(), keys.join(", "), notes.join("; ")]
+    });
+    let own = catalog.within(&catalog.databases.current);
+    let own = own.map(|(name, _)| {
+        vec![
+            name.to_owned(),
+            String::new(),
+            "defined in this session".to_owned(),
+        ]
+    });
+    (vec!["table name", "key", "note"], of_job.chain(own).collect())
+}
+
 /// The rows whose first cell fits a pattern.
 fn matching((columns, rows): ResultTable, pattern: &ShowPattern, pos: Pos) -> Result<ResultTable> {
     let names = StringArray::from_iter_values(rows.iter().map(|row| &row[0]));
@@ -215,6 +243,10 @@ pub(super) fn names(catalog: &Catalog) -> BTreeSet<String> {
     for (name, relation) in catalog.within(&databases.current) {
         names.insert(name.to_owned());
         names.extend(fields(relation).iter().map(|field| field.name().clone()));
+    }
+    for table in catalog.queried.tables() {
+        names.insert(table.name.clone());
+        names.extend(table.columns.iter().map(|column| column.name.clone()));
     }
     names
 }

@@ -383,7 +383,12 @@ impl SimulatedJob {
             checkpoints,
         });
         let sweeps = std::mem::take(&mut self.wants_sweep);
-        let Some(work) = to_collect(self.job(), &BTreeSet::new(), sweeps.then_some(floor)) else {
+        let Some(work) = to_collect(
+            self.job(),
+            &BTreeSet::new(),
+            &BTreeSet::new(),
+            sweeps.then_some(floor),
+        ) else {
             return true;
         };
         let store = Mortal {

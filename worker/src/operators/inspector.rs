@@ -4,7 +4,7 @@
 use super::conversions::{RowConversion, stored_plan};
 use super::registry::state_inspector;
 use crate::aggregates::{AggregateCall, ResultBuilder, RetractableAccumulator};
-use crate::keys::canonical::KeyDecoder;
+use crate::keys::canonical::{KeyBatch, KeyDecoder};
 use crate::keys::row::RowDecoder;
 use crate::state::table::{SmallBytes, StateTable, StateValue};
 use crate::state::{KeyedState, RestoredState, StateBackend, StateError};
@@ -98,7 +98,7 @@ pub fn stored_fields(kind: &str, state: &StateDescription) -> Result<Vec<Field>,
     Ok(fields.into_iter().map(distinct).collect())
 }
 
-/// Reads the key groups of `backend`.
+/// Reads the key groups of `backend`. With `keys`, which are distinct and in those key groups, the other keys may be left out.
 ///
 /// # Errors
 /// If the state is corrupt, or the storage fails.
@@ -107,12 +107,14 @@ pub fn stored_rows(
     state: &StateDescription,
     backend: &StateBackend,
     restored: RestoredState<'_>,
+    keys: Option<&KeyBatch>,
 ) -> Result<StoredRows, StateError> {
     let inspector = StateInspector::of(kind, state)?;
     (inspector.rows)(CheckpointTable {
         state,
         backend,
         restored,
+        keys,
     })
 }
 
@@ -121,6 +123,8 @@ pub(super) struct CheckpointTable<'a, 'r> {
     pub state: &'a StateDescription,
     pub backend: &'a StateBackend,
     pub restored: RestoredState<'r>,
+    /// The only keys that [`Self::read`] visits.
+    keys: Option<&'a KeyBatch>,
 }
 
 impl CheckpointTable<'_, '_> {
@@ -172,6 +176,19 @@ impl CheckpointTable<'_, '_> {
         let mut table = StateTable::new(name, self.backend, ttl_ms.filter(|ttl_ms| *ttl_ms < i64::MAX))?
             .converting(convert)?;
         table.restore(self.restored)?;
+        if let Some(keys) = self.keys {
+            // The restore is lazy, so this fetches only the blocks and the pages of these keys.
+            let slots = table.load(keys)?;
+            table.fetch_rows(&slots, |_| true)?;
+            let mut found = 0;
+            for (row, slot) in slots.into_iter().enumerate() {
+                if !table.get(slot).is_empty() {
+                    visit(keys.key(row), &*table.get_inlined(slot)?)?;
+                    found += 1;
+                }
+            }
+            return Ok(found);
+        }
         let (mut scan, mut keys) = (table.scan()?, 0);
         while let Some((key, value)) = table.next_scanned(&mut scan)? {
             visit(key, &value)?;

@@ -74,11 +74,11 @@ impl From<SavepointError> for ApiError {
     }
 }
 
-fn conflict(message: String) -> ApiError {
+pub(super) fn conflict(message: String) -> ApiError {
     ApiError::new(StatusCode::CONFLICT, message)
 }
 
-fn require_feature(api: &Api, needed: u32, what: &str) -> Result<(), ApiError> {
+pub(super) fn require_feature(api: &Api, needed: u32, what: &str) -> Result<(), ApiError> {
     let level = api.deps.handle.state().feature_level;
     if level >= needed {
         return Ok(());
@@ -89,7 +89,7 @@ fn require_feature(api: &Api, needed: u32, what: &str) -> Result<(), ApiError> {
     )))
 }
 
-fn job_of(api: &Api, text: &str) -> Result<Arc<Job>, ApiError> {
+pub(super) fn job_of(api: &Api, text: &str) -> Result<Arc<Job>, ApiError> {
     let moment = api.moment();
     let id = find_job(&moment, text)?.id;
     Ok(Arc::clone(&moment.state.jobs[&id]))

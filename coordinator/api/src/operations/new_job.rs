@@ -213,7 +213,7 @@ pub(super) fn last_location(api: &Api, job: &Job) -> Option<String> {
     })
 }
 
-pub(super) fn checkpoint_location(api: &Api, checkpoint: &Checkpoint) -> String {
+pub(crate) fn checkpoint_location(api: &Api, checkpoint: &Checkpoint) -> String {
     let storage = api.storage_url();
     format!(
         "{}/{}",

@@ -141,6 +141,7 @@ fn job() -> Job {
         owes_last_commit: false,
         abandoned_commit: None,
         accepted_losses: std::collections::VecDeque::new(),
+        queries: std::collections::BTreeMap::new(),
         summary: None,
         exceptions: VecDeque::from([JobFailure {
             at_ms: 9_500,

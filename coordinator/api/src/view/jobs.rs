@@ -257,7 +257,7 @@ pub fn config(job: &Job) -> JobConfigInfo {
             ),
             job_parallelism: job.parallelism,
             object_reuse_mode: true,
-            user_config: job.settings.clone(),
+            user_config: holdfast_dataflow::state_query::shown_settings(&job.settings),
         },
     }
 }

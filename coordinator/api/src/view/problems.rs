@@ -223,7 +223,12 @@ fn damaged_object(cluster_snapshot: ClusterSnapshot<'_>, job: &Job) -> Option<Pr
 
 /// Snapshot storage deletes a job's checkpoints more slowly than they are retired, or not at all.
 fn deletion_backlog(job: &Job) -> Option<ProblemInfo> {
-    let retired = job.checkpoints.values().filter(|c| c.is_retired()).count();
+    let is_queried = |id| job.queries.values().any(|queried| *queried == id);
+    let retired = job
+        .checkpoints
+        .values()
+        .filter(|c| c.is_retired() && !is_queried(c.id))
+        .count();
     (retired >= DELETION_BACKLOG_MIN).then(|| {
         let message = format!("job '{}' has {retired} discarded checkpoints that are not deleted yet", job.name);
         let advice = "check that the coordinators may delete in snapshot storage, and that it is not overloaded; the \

@@ -335,6 +335,7 @@ pub(super) fn job_to(job: &Job) -> pb::Job {
         standstill: None,
         blocking_loss: None,
         accepted_losses: job.accepted_losses.iter().map(|loss| loss.0).collect(),
+        queries: job.queries.iter().map(query_to).collect(),
         out_of_memory: None,
         damage: None,
         worker_deaths_ms: job.worker_deaths_ms.iter().copied().collect(),
@@ -363,6 +364,17 @@ pub(super) fn job_to(job: &Job) -> pb::Job {
         put_block_reason(&mut wire, reason);
     }
     wire
+}
+
+fn query_to((job, checkpoint): (&JobId, &CheckpointId)) -> pb::StateQuery {
+    pb::StateQuery {
+        job: wide_bytes(job.0),
+        checkpoint: checkpoint.0,
+    }
+}
+
+fn query_from(wire: &pb::StateQuery) -> Result<(JobId, CheckpointId)> {
+    Ok((JobId(wide("job id", &wire.job)?), CheckpointId(wire.checkpoint)))
 }
 
 pub(super) fn job_from(mut wire: pb::Job) -> Result<Job> {
@@ -404,6 +416,7 @@ pub(super) fn job_from(mut wire: pb::Job) -> Result<Job> {
         owes_last_commit: wire.owes_last_commit,
         abandoned_commit: wire.abandoned_commit,
         accepted_losses: wire.accepted_losses.into_iter().map(LossId).collect(),
+        queries: wire.queries.iter().map(query_from).collect::<Result<_>>()?,
         summary: wire.summary,
         exceptions: wire.exceptions.into_iter().map(failure_from).collect(),
         next_checkpoint: CheckpointId(wire.next_checkpoint),

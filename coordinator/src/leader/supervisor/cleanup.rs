@@ -111,7 +111,8 @@ impl JobPart for Cleanup {
             return ctx.propose(Purpose::Cleanup, command);
         }
         let floor = self.sweep_floor(ctx);
-        let Some(work) = to_collect(job, &ctx.shared.deleted.0, floor).map(Box::new) else {
+        let queried = ctx.state.kept_for_queries(job);
+        let Some(work) = to_collect(job, &ctx.shared.deleted.0, &queried, floor).map(Box::new) else {
             return self.record_end(ctx);
         };
         self.collecting = true;
@@ -156,7 +157,8 @@ impl JobPart for Cleanup {
             _ => Some(self.retry_at_ms),
         };
         PartWatch::until(deadline_ms.filter(|_| self.is_idle()))
-            .polled_if(self.is_sweep_due())
+            // The end of a query is no change of the queried job.
+            .polled_if(self.is_sweep_due() || !ctx.state.kept_for_queries(ctx.job).is_empty())
             .busy_if(!self.is_idle() || self.tries > 0 || self.writing > 0)
             .busy_if(!self.is_swept_for_good || !ctx.shared.deleted.0.is_empty())
             .busy_if(!ctx.job.is_cleaned_up)
@@ -186,8 +188,9 @@ impl Cleanup {
     fn record_end(&mut self, ctx: &mut Ctx<'_>) {
         let job = ctx.job;
         // The checkpoint of a savepoint is retired once that is copied.
-        let is_cleaned_up =
-            self.is_swept_for_good && job.operations.iter().all(|operation| !operation.is_open());
+        let is_cleaned_up = self.is_swept_for_good
+            && job.operations.iter().all(|operation| !operation.is_open())
+            && ctx.state.kept_for_queries(job).is_empty();
         if job.status.is_terminal() && job.is_cleaned_up != is_cleaned_up {
             self.proposing = true;
             let command = Command::SetCleanedUp {

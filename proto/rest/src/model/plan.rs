@@ -5,6 +5,7 @@ use holdfast_dataflow::compatibility::StateReport;
 use holdfast_dataflow::connector::ConnectorRegistry;
 use holdfast_dataflow::graph::{Edge, JobGraph, Partitioning, Vertex};
 use holdfast_dataflow::operator::OperatorSpec;
+use holdfast_dataflow::state_query::shown_settings;
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 
@@ -231,7 +232,7 @@ pub fn explain_job(graph: &JobGraph, registry: &dyn ConnectorRegistry, text: Str
                 columns: table.schema.fields().iter().map(|f| f.name().clone()).collect(),
             })
             .collect(),
-        settings: graph.settings.clone(),
+        settings: shown_settings(&graph.settings),
         state: None,
         restore_error: None,
     }

@@ -36,6 +36,8 @@ pub(crate) struct PersistentCatalogs {
     pub is_consulted: Cell<bool>,
     /// The script's own catalogs. They hide persistent ones, so that a new persistent catalog breaks no script.
     pub(super) hidden: RefCell<BTreeSet<String>>,
+    /// The stored views that the script has read, by their short names.
+    pub(super) read_views: RefCell<BTreeMap<String, Arc<datafusion_expr::LogicalPlan>>>,
     statement: RefCell<StatementLookups>,
     loaded: RefCell<load::LoadedTexts>,
 }

@@ -70,6 +70,11 @@ impl Lowering<'_> {
         match LOWERINGS.iter().find_map(|find| find(plan)) {
             Some(node) => {
                 let branches = node.lower(self, plan.schema(), pos)?;
+                if let [branch] = &branches[..]
+                    && let [last] = branch.upstream.inputs[..]
+                {
+                    self.dag.add_plan(last, plan);
+                }
                 Ok(self.final_rows(branches))
             }
             None => Err(PlanError::unsupported(

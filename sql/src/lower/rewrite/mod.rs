@@ -44,7 +44,7 @@ pub(super) fn prepare(
 }
 
 /// Optimizes a plan of [`prepare`] by itself.
-fn optimized(mut plan: LogicalPlan, pos: Pos, rules: PlanRules) -> Result<LogicalPlan> {
+pub(super) fn optimized(mut plan: LogicalPlan, pos: Pos, rules: PlanRules) -> Result<LogicalPlan> {
     // The optimizer makes few passes. Each call that it drops as unread, and each one that moves, may give it more to do.
     loop {
         let calls = function_calls::count(&plan);

@@ -1,5 +1,6 @@
 //! Reads savepoints and retained checkpoints without a job: `holdfast state inspect`, and the connector `savepoint`.
 
+mod keys;
 mod operator;
 mod table;
 
@@ -120,7 +121,7 @@ pub async fn inventory(location: &str, stores: &StoreSettings) -> Result<Savepoi
             listed.create_table = Some(create_table(&savepoint.url, &operator.uid, &stored));
             let count = move || {
                 (0..stored.split_count())
-                    .map(|split| Ok(stored.read(split)?.keys))
+                    .map(|split| Ok(stored.read(split, None)?.keys))
                     .sum()
             };
             let keys: Result<u64, InspectError> = holdfast_runtime::blocking(count)

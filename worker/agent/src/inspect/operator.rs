@@ -5,13 +5,14 @@ use crate::snapshots::read::{RestoreError, StoredObjects, fetch_operator};
 use arrow::array::{ArrayRef, BinaryArray, BooleanArray, StringArray, TimestampMillisecondArray};
 use arrow::datatypes::{DataType, Field, TimeUnit};
 use holdfast_common::config::Configuration;
-use holdfast_common::keygroup::range_of;
+use holdfast_common::keygroup::{key_group, key_hash, range_of};
 use holdfast_dataflow::compatibility::{OperatorDescription, OperatorMapping};
 use holdfast_storage::savepoint::Savepoint;
 use holdfast_worker::engine::{RestoreState, VertexState};
+use holdfast_worker::keys::canonical::KeyBatch;
 use holdfast_worker::operators::{NO_WATERMARK, StoredRows, stored_fields, stored_rows};
 use holdfast_worker::state::{RestoredState, StateBackend, StateError};
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
 use std::sync::Arc;
 
@@ -102,9 +103,22 @@ impl StoredOperator {
         self.splits.len()
     }
 
-    /// The rows of a split, always in the same order. It blocks.
-    pub fn read(&self, split: usize) -> Result<StoredRows, InspectError> {
-        self.read_groups(self.splits[split].clone())
+    /// The rows of a split, always in the same order. With the canonical bytes of some keys, the rows of other keys may be left
+    /// out. It blocks.
+    pub fn read(&self, split: usize, wanted: Option<&BTreeSet<Vec<u8>>>) -> Result<StoredRows, InspectError> {
+        let groups = self.splits[split].clone();
+        let keys = wanted.map(|wanted| {
+            let mut keys = KeyBatch::default();
+            let own = wanted
+                .iter()
+                .filter(|key| groups.contains(&key_group(key_hash(key), self.groups)));
+            own.for_each(|key| keys.push(key));
+            keys
+        });
+        if keys.as_ref().is_some_and(|keys| keys.hashes.is_empty()) {
+            return Ok(StoredRows::default());
+        }
+        self.read_groups(groups, keys.as_ref())
             .map_err(|error| match self.objects.failure() {
                 Some(failure) => failed(&self.url, &failure),
                 None => InspectError::Unreadable(format!(
@@ -114,7 +128,7 @@ impl StoredOperator {
             })
     }
 
-    fn read_groups(&self, groups: Range<u32>) -> Result<StoredRows, StateError> {
+    fn read_groups(&self, groups: Range<u32>, keys: Option<&KeyBatch>) -> Result<StoredRows, StateError> {
         let Some(vertex) = self.state.vertices.values().next() else {
             return Ok(StoredRows::default());
         };
@@ -143,7 +157,7 @@ impl StoredOperator {
             watermark_ms: NO_WATERMARK,
             reached: BTreeMap::new(),
         };
-        stored_rows(self.operator.kind(), details, &backend, restored)
+        stored_rows(self.operator.kind(), details, &backend, restored, keys)
     }
 }
 

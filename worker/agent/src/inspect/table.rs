@@ -2,12 +2,14 @@
 //!
 //! It decodes state as the worker does, and so is added to the other connectors here. A thread reads ahead for each subtask.
 
+use super::keys::{selected_keys, selects_keys};
 use super::operator::StoredOperator;
 use super::{InspectError, description_of, metadata, stateful};
 use arrow::array::{ArrayRef, RecordBatch};
 use arrow::datatypes::{Field, FieldRef, SchemaRef};
 use holdfast_common::limits::BATCH_ROWS;
 use holdfast_dataflow::catalog::{CatalogRequest, CatalogResponse};
+use holdfast_dataflow::compatibility::ColumnType;
 use holdfast_dataflow::connector::{
     COLLECT, Cells, Changelog, ConnectorError, ConnectorRegistry, SAVEPOINT_METADATA, Sink, Source,
     SourceBatch, SourceContext, SourcePoll, SourceProperties, SourceReader, SplitState, Wake,
@@ -15,17 +17,19 @@ use holdfast_dataflow::connector::{
 use holdfast_dataflow::descriptor::{ConnectorDescriptor, LocationOption, TableDirection, require_connector};
 use holdfast_dataflow::graph::{SCAN_PARALLELISM, TableSpec};
 use holdfast_dataflow::resnapshot::SnapshotSupport;
+use holdfast_dataflow::scan_filter::ColumnCondition;
+use holdfast_dataflow::state_query::{
+    COLUMNS_OPTION, JOB_OPTION, KEY_COLUMNS_OPTION, PATH_OPTION as PATH, SAVEPOINT_CONNECTOR as CONNECTOR,
+    UID_OPTION as UID,
+};
 use holdfast_dataflow::watermark_alignment::ALIGNMENT_OPTIONS;
 use holdfast_storage::StoreSettings;
 use holdfast_storage::savepoint::{Savepoint, SavepointError, normalize_url};
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::sync::mpsc::{Receiver, SyncSender, TryRecvError, sync_channel};
 use std::time::Duration;
 
-const CONNECTOR: &str = "savepoint";
-const PATH: &str = "state.path";
-const UID: &str = "operator.uid";
 /// Flink's option. A savepoint is the same for every backend.
 const BACKEND: &str = "state.backend.type";
 /// The splits that subtasks share. Each has every such split of the operator.
@@ -108,6 +112,42 @@ struct SavepointTable {
     uid: Option<String>,
     schema: SchemaRef,
     stores: StoreSettings,
+    /// `None` if a script has declared the table.
+    queried: Option<QueriedColumns>,
+}
+
+/// What the planner says about a table of a state query.
+#[derive(Clone)]
+struct QueriedColumns {
+    /// Of each column among the stored ones.
+    positions: Vec<usize>,
+    /// The columns that are the operator's key.
+    key_columns: Vec<usize>,
+    /// The only keys whose rows the query keeps.
+    keys: Option<Arc<BTreeSet<Vec<u8>>>>,
+}
+
+impl QueriedColumns {
+    fn of(table: &TableSpec) -> Result<Self, ConnectorError> {
+        let numbers = |key: &str| {
+            let list = table.options.get(key).map(String::as_str).unwrap_or_default();
+            let numbers: Result<Vec<usize>, _> = list.split_terminator(',').map(str::parse).collect();
+            numbers.map_err(|_| {
+                invalid(
+                    table,
+                    &format!("invalid '{key}' '{list}'; only the planner sets it"),
+                )
+            })
+        };
+        let key_columns = numbers(KEY_COLUMNS_OPTION)?;
+        let filter = table.scan_filter.as_ref();
+        let keys = filter.and_then(|filter| selected_keys(filter, &table.schema, &key_columns));
+        Ok(Self {
+            positions: numbers(COLUMNS_OPTION)?,
+            key_columns,
+            keys: keys.map(Arc::new),
+        })
+    }
 }
 
 /// The rows of an opened table.
@@ -124,8 +164,10 @@ type ReaderMessage = Result<(usize, Option<RecordBatch>), InspectError>;
 
 impl SavepointTable {
     fn new(table: &TableSpec, stores: &StoreSettings) -> Result<Self, ConnectorError> {
+        let is_queried = table.options.contains_key(JOB_OPTION);
         let is_known = |key: &&String| {
             [PATH, UID, BACKEND, SCAN_PARALLELISM].contains(&key.as_str())
+                || is_queried && [JOB_OPTION, COLUMNS_OPTION, KEY_COLUMNS_OPTION].contains(&key.as_str())
                 || ALIGNMENT_OPTIONS.keys().any(|known| known == key.as_str())
         };
         if let Some(key) = table.options.keys().find(|key| !is_known(key)) {
@@ -145,12 +187,19 @@ impl SavepointTable {
         };
         Ok(Self {
             name: table.name.clone(),
-            url: normalize_url(required(PATH)?).map_err(|error| invalid(table, &error.to_string()))?,
+            url: match is_queried && !table.options.contains_key(PATH) {
+                // A state query gets its checkpoint when it has been planned.
+                true => String::new(),
+                false => {
+                    normalize_url(required(PATH)?).map_err(|error| invalid(table, &error.to_string()))?
+                }
+            },
             uid: (table.connector == CONNECTOR)
                 .then(|| required(UID).cloned())
                 .transpose()?,
             schema: table.schema.clone(),
             stores: stores.clone(),
+            queried: is_queried.then(|| QueriedColumns::of(table)).transpose()?,
         })
     }
 
@@ -180,10 +229,11 @@ impl SavepointTable {
             )));
         };
         let stored = StoredOperator::open(&savepoint, operator).await?;
+        let keys = self.queried.as_ref().and_then(|queried| queried.keys.clone());
         Ok(TableContent {
             fields: stored.fields.clone(),
             split_count: stored.split_count(),
-            read: Box::new(move |split| Ok(stored.read(split)?.batches)),
+            read: Box::new(move |split| Ok(stored.read(split, keys.as_deref())?.batches)),
         })
     }
 
@@ -196,19 +246,28 @@ impl SavepointTable {
                 holdfast_sql::type_name(field.data_type())
             )
         };
-        let index_of = |wanted: &FieldRef| {
-            stored
-                .iter()
-                .position(|field| declared(field) == declared(wanted))
-                .ok_or_else(|| {
-                    let all: Vec<String> = stored.iter().map(declared).collect();
-                    let (wanted, all) = (declared(wanted), all.join(", "));
-                    InspectError::Unreadable(format!(
-                        "the operator's state has no column {wanted}; it has {all}"
-                    ))
-                })
+        let index_of = |(column, wanted): (usize, &FieldRef)| {
+            let has_type = |position: &usize| {
+                let ty = stored
+                    .get(*position)
+                    .map(|field| ColumnType::of(field.data_type()));
+                ty == Some(ColumnType::of(wanted.data_type()))
+            };
+            let position = match &self.queried {
+                Some(queried) => queried.positions.get(column).copied().filter(has_type),
+                None => stored
+                    .iter()
+                    .position(|field| declared(field) == declared(wanted)),
+            };
+            position.ok_or_else(|| {
+                let all: Vec<String> = stored.iter().map(declared).collect();
+                let (wanted, all) = (declared(wanted), all.join(", "));
+                InspectError::Unreadable(format!(
+                    "the operator's state has no column {wanted}; it has {all}"
+                ))
+            })
         };
-        self.schema.fields().iter().map(index_of).collect()
+        self.schema.fields().iter().enumerate().map(index_of).collect()
     }
 
     fn batch(&self, projection: &[usize], columns: &[ArrayRef]) -> Result<RecordBatch, InspectError> {
@@ -273,6 +332,12 @@ impl Source for SavepointTable {
             leftover: None,
             has_lookup: Ok(false),
         }
+    }
+
+    fn can_filter(&self, condition: &ColumnCondition) -> bool {
+        // A position counts the rows of the selected keys. No update changes those of a state query.
+        let queried = self.queried.as_ref();
+        queried.is_some_and(|queried| selects_keys(condition, &queried.key_columns))
     }
 
     fn reader(

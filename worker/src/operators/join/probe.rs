@@ -343,12 +343,8 @@ impl Join {
         }
     }
 
-    /// Whether a side keeps the rows whose key equals nothing. A before image that has only the primary key looks like one.
     pub(super) fn keeps_null_keys(&self, side: usize) -> bool {
-        let spec = &self.spec.sides[side];
-        let may_emit = OuterEmission::of(self.spec.kind, side) == OuterEmission::Unpaired
-            || spec.forwards_deletes.is_some();
-        spec.checks_null_keys && may_emit
+        self.spec.keeps_null_keys(side)
     }
 
     /// Whether the partners of a side's rows may expire. Their pairs are then counted in every kind of join, so that a

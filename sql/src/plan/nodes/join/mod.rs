@@ -76,12 +76,12 @@ impl JoinOptions {
     }
 
     /// Whether each emitted row has the values of a row of this side.
-    fn emits_unpadded(self, side: usize) -> bool {
+    pub(crate) fn emits_unpadded(self, side: usize) -> bool {
         !self.pads(side) && (side == 0 || self.emits_both_sides())
     }
 
     /// Whether the join emits the rows of a side that have no match.
-    fn emits_unmatched(self, side: usize) -> bool {
+    pub(crate) fn emits_unmatched(self, side: usize) -> bool {
         self.pads(1 - side) || (side == 0 && self.kind == JoinKind::Anti)
     }
 }
