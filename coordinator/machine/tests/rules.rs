@@ -370,6 +370,59 @@ fn what_a_restart_or_a_commit_needs_is_not_retired() {
 }
 
 #[test]
+fn a_query_is_admitted_only_for_a_retained_checkpoint_and_keeps_it_until_its_end() {
+    let mut log = Log::running();
+    log.state.feature_level = holdfast_common::features::STATE_QUERIES;
+    let (attempt, epoch) = (log.attempt(), log.epoch());
+    log.complete(1, attempt, false, false);
+    log.complete(2, attempt, false, false);
+    let query = |job: u128, checkpoint: u64| {
+        let manifest =
+            holdfast_common::layout::manifest(ClusterId(1), JOB, CheckpointId(checkpoint), attempt);
+        Command::SubmitJob {
+            job: JobId(job),
+            name: "collect".into(),
+            sql: "s".into(),
+            settings: [(
+                "state.query.checkpoint".to_owned(),
+                format!("s3://bucket/{manifest}"),
+            )]
+            .into(),
+            fingerprint: "f".into(),
+            parallelism: 1,
+            max_parallelism: 128,
+            idempotency_key: None,
+            options: Default::default(),
+        }
+    };
+    assert!(matches!(log.put(query(10, 1)), Response::Submitted { .. }));
+    let retire = Command::RetireCheckpoints {
+        epoch,
+        job: JOB,
+        checkpoints: vec![CheckpointId(1)],
+    };
+    assert_eq!(log.put(retire), Response::Done);
+    assert!(conflict(&log.put(query(11, 1))) && !log.state.jobs.contains_key(&JobId(11)));
+    let kept = |state: &State| Vec::from_iter(state.kept_for_queries(&state.jobs[&JOB]));
+    let read_back = State::from_snapshot_bytes(&log.state.snapshot_bytes()).unwrap();
+    assert_eq!(kept(&read_back), [CheckpointId(1)]);
+
+    log.put(Command::EndJob {
+        epoch,
+        job: JobId(10),
+        status: JobStatus::Failed,
+        reason: String::new(),
+        last_reports: Default::default(),
+    });
+    assert!(kept(&log.state).is_empty());
+    log.put(query(12, 2));
+    assert_eq!(
+        log.state.jobs[&JOB].queries,
+        [(JobId(12), CheckpointId(2))].into()
+    );
+}
+
+#[test]
 fn a_checkpoint_retires_and_forgets_others_by_the_same_rules_and_completes_in_any_case() {
     let mut log = Log::running();
     let attempt = log.attempt();

@@ -27,6 +27,7 @@ mod sessions;
 mod slots;
 mod source_order;
 mod stable;
+mod state_queries;
 mod syntax_errors;
 mod uids;
 mod upsert_keys;

@@ -97,6 +97,7 @@ mod sql_gateway;
 mod stalled_event_time;
 mod standby;
 mod standstill;
+mod state_queries;
 mod storage_outage;
 mod stores;
 mod takeover;

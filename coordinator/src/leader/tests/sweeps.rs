@@ -67,6 +67,35 @@ fn a_collection_that_fails_after_the_end_is_made_again_by_the_same_leader() {
 }
 
 #[test]
+fn the_checkpoint_of_a_query_outlives_its_leader_and_its_job() {
+    const QUERY: JobId = JobId(99);
+    let mut harness = running();
+    let manifest = harness.job().latest_restorable().unwrap().manifest_path.clone();
+    // The query needs more slots than are free, so it waits.
+    harness.submit_as(
+        QUERY,
+        3,
+        &[("state.query.checkpoint", &format!("file:///storage/{manifest}"))],
+    );
+    for _ in 0..2 {
+        let completed = harness.job().checkpoint_stats.completed;
+        harness.until(5_000, "more checkpoints", |w| {
+            w.job().checkpoint_stats.completed >= completed + 5
+        });
+        harness.lead();
+    }
+    cancel(&mut harness);
+    harness.advance(late_ms() + 5_000);
+    assert_eq!(Vec::from_iter(harness.manifests.keys()), [&manifest]);
+    assert!(!harness.job().is_cleaned_up);
+    harness.apply(Command::CancelJob { job: QUERY });
+    harness.inputs.push_back(LeaderInput::Applied);
+    harness.until(10_000, "everything is collected", |w| {
+        w.job().checkpoints.is_empty() && w.manifests.is_empty() && w.job().is_cleaned_up
+    });
+}
+
+#[test]
 fn a_manifest_on_its_way_when_the_job_ends_is_swept_too() {
     let mut harness = running();
     harness.storage_slow = true;

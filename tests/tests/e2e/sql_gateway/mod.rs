@@ -4,6 +4,7 @@ mod catalog;
 mod client;
 mod failures;
 mod flink_clients;
+mod job_state;
 mod rows;
 mod statements;
 mod tokens;
