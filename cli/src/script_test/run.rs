@@ -299,6 +299,8 @@ fn late_rows_before(sink: &TableSpec, plan: &JobGraph, reports: &[TaskReport]) -
     for vertex in plan.vertices.iter().rev() {
         let last = vertex.chain.last().map(|node| &node.spec);
         let writes = matches!(last, Some(OperatorSpec::Sink(table)) if table.name == sink.name);
+        let late_rows = plan.late_rows_sink(vertex);
+        let writes = writes || late_rows.is_some_and(|(_, table)| table.name == sink.name);
         if writes || plan.outputs(vertex.id).any(|edge| upstream.contains(&edge.to)) {
             upstream.insert(vertex.id);
         }
