@@ -155,11 +155,11 @@ pub struct OperatorError {
     kind: ErrorKind,
     cause: Arc<OperatorFailure>,
     /// The operator with its script lines.
-    operator: Option<String>,
+    operator: Option<Box<str>>,
     /// The input record at fault.
     origin: Option<String>,
     /// The same, if the cause's text names it already.
-    undecoded_record: Option<String>,
+    undecoded_record: Option<Box<str>>,
     /// The row at fault, in the last batch that the operator was given.
     row: Option<u32>,
     /// A dead-letter table would have taken that record.
@@ -255,7 +255,7 @@ impl OperatorError {
     /// Names the operator. An error passes through the operators that called this one, so the first name stays.
     #[must_use]
     pub fn in_operator(mut self, label: &str) -> Self {
-        self.operator.get_or_insert_with(|| label.to_owned());
+        self.operator.get_or_insert_with(|| label.into());
         self
     }
 
@@ -299,7 +299,7 @@ impl OperatorError {
     /// The source has rejected the record with this origin.
     #[must_use]
     pub(crate) fn of_undecoded_record(mut self, origin: String) -> Self {
-        self.undecoded_record = Some(origin);
+        self.undecoded_record = Some(origin.into());
         self
     }
 
