@@ -28,6 +28,7 @@ mod slow;
 mod state;
 mod system;
 mod tls;
+mod tpch;
 mod usage;
 mod views;
 mod watch;
@@ -55,6 +56,8 @@ enum Benchmark {
     Slices(slices::Args),
     /// The CPU time of single expressions, beside DuckDB or another binary
     Expressions(expressions::Args),
+    /// The CPU time of TPC-H's queries as batch jobs, beside DuckDB
+    Tpch(tpch::Args),
     /// The wall time of `holdfast run` with a tiny job and of `holdfast down`, beside another binary
     Commands(commands::Args),
     /// Rows per CPU-second of user-defined functions, beside Flink and PyFlink, and the output gap after a killed runner
@@ -117,6 +120,7 @@ fn main() -> Result<()> {
         Benchmark::Nexmark(args) => Bench::measure(common, &args, nexmark::measure),
         Benchmark::Slices(args) => Bench::measure(common, &args, slices::measure),
         Benchmark::Expressions(args) => Bench::measure(common, &args, expressions::measure),
+        Benchmark::Tpch(args) => Bench::measure(common, &args, tpch::measure),
         Benchmark::Commands(args) => Bench::measure(common, &args, commands::measure),
         Benchmark::Functions(args) => Bench::measure(common, &args, functions::measure),
         Benchmark::Views(args) => Bench::measure(common, &args, views::measure),

@@ -53,8 +53,10 @@ class QueryFailure(Exception):
 @dataclasses.dataclass
 class Query:
     name: str
-    # In Flink's dialect, with its tables.
-    script: str
+    # The settings, and the statements that declare its tables.
+    tables: str
+    # In DuckDB's dialect.
+    text: str
     expected: list[Row]
 
 
@@ -116,8 +118,7 @@ def queries(scale: float, names: list[str], directory: pathlib.Path) -> Iterator
             text = totally_ordered(text, len(database.sql(text).columns))
             words = set(re.findall(r"\w+", text))
             declared = "".join(statement for table, statement in tables.items() if table in words)
-            script = f"{SETTINGS}{declared}{in_flinks_dialect(text)};\n"
-            yield Query(name, script, database.execute(text).fetchall())
+            yield Query(name, f"{SETTINGS}{declared}", text, database.execute(text).fetchall())
 
 
 def is_same_value(found: str | None, expected: object) -> bool:
@@ -149,7 +150,7 @@ class Holdfast:
         return done.stdout
 
     def check_plan(self, query: Query) -> None:
-        (self.directory / f"{query.name}.sql").write_text(query.script)
+        (self.directory / f"{query.name}.sql").write_text(f"{query.tables}{in_flinks_dialect(query.text)};\n")
         explained = json.loads(self.command("explain", f"{query.name}.sql", "--output", "json"))
         (self.directory / f"{query.name}.plan").write_text(explained["text"])
         warnings = explained.get("warnings", [])

@@ -1,0 +1,74 @@
+//! The CPU time of TPC-H's queries as batch jobs, beside DuckDB over the same Parquet files. `tests/tpc/run.py` compares their
+//! rows.
+
+use crate::nexmark::rates::geometric_mean;
+use crate::rounds::{Bench, HOLDFAST, output_of};
+use crate::system::{Contender, Setup, System};
+use anyhow::Result;
+use std::path::{Path, PathBuf};
+use std::process::Command;
+
+const DUCKDB: &str = "DuckDB";
+const CPU: &str = "CPU time, ms";
+const QUERIES: u32 = 22;
+
+#[derive(clap::Args)]
+pub struct Args {
+    /// A Python interpreter with the packages of tests/tpc/requirements.txt
+    #[arg(long, value_name = "PYTHON")]
+    duckdb: PathBuf,
+    /// Only the queries with these numbers
+    #[arg(long, value_delimiter = ',', value_parser = clap::value_parser!(u32).range(1..=i64::from(QUERIES)))]
+    only: Vec<u32>,
+    /// The scale factor of the data
+    #[arg(long, default_value_t = 0.3)]
+    scale: f64,
+}
+
+pub fn measure(bench: &mut Bench, args: &Args) -> Result<()> {
+    let version = output_of(peer(&args.duckdb).arg("version"))?;
+    bench.run.add_peer(DUCKDB, &version);
+    let dir = bench.directory("tpch")?;
+    let scale = args.scale.to_string();
+    output_of(peer(&args.duckdb).arg("export").arg(&dir).arg(scale))?;
+    let mut holdfast = System::start(bench, Contender::Holdfast, &Setup::for_throughput(3600, 256))?;
+    let mut cases = Vec::new();
+    for number in (1..=QUERIES).filter(|number| args.only.is_empty() || args.only.contains(number)) {
+        let case = format!("Q{number}");
+        let script = std::fs::read_to_string(dir.join(format!("h{number}.sql")))?;
+        bench.in_turns(&case, &[HOLDFAST, DUCKDB], |at| {
+            holdfast.wait_idle()?;
+            let seconds = match at {
+                0 => seconds_on_holdfast(&mut holdfast, &script)?,
+                _ => output_of(peer(&args.duckdb).arg("time").arg(&dir).arg(number.to_string()))?.parse()?,
+            };
+            Ok(vec![(CPU, 1e3 * seconds)])
+        })?;
+        cases.push(case);
+    }
+    for system in [HOLDFAST, DUCKDB] {
+        for round in 0..bench.rounds {
+            let samples = cases.iter().map(|case| bench.run.samples(case, system, CPU));
+            if let Some(mean) = geometric_mean(samples.map(|samples| samples.get(round).copied())) {
+                bench.run.add("Geometric mean", system, CPU, mean);
+            }
+        }
+    }
+    Ok(())
+}
+
+fn peer(python: &Path) -> Command {
+    let mut command = Command::new(python);
+    command
+        .arg("-B")
+        .arg(test_kit::binary::workspace().join("tests/tpc/peer.py"));
+    command
+}
+
+/// With the coordinator's time, because DuckDB's includes its planning.
+fn seconds_on_holdfast(holdfast: &mut System, script: &str) -> Result<f64> {
+    let before = holdfast.cluster_cpu_seconds()?;
+    let job = holdfast.submit(script)?;
+    job.wait_until(|job| job["state"] == "FINISHED")?;
+    Ok(holdfast.cluster_cpu_seconds()? - before)
+}
