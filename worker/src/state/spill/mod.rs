@@ -9,6 +9,7 @@ pub mod scratch;
 
 use super::StateError;
 use holdfast_common::config::options;
+use holdfast_common::crc32c;
 use std::fmt::Debug;
 use std::sync::Arc;
 
