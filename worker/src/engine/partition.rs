@@ -4,14 +4,19 @@ use crate::flow::channel::edge_bytes;
 use crate::flow::event::batch_bytes;
 use crate::keys::canonical::KeyBatch;
 use crate::operators::OperatorError;
-use arrow::compute::{concat_batches, interleave_record_batch};
-use arrow::record_batch::RecordBatch;
+use arrow::array::{Array, ArrayRef, AsArray, BooleanArray};
+use arrow::buffer::{BooleanBuffer, NullBuffer};
+use arrow::compute::{concat_batches, interleave};
+use arrow::record_batch::{RecordBatch, RecordBatchOptions};
 use holdfast_common::keygroup::{key_group, subtask_of};
 use holdfast_common::limits::BATCH_ROWS;
 use std::collections::VecDeque;
+use std::sync::Arc;
 
 /// The memory of a row's place in [`HashRule::rows`].
 const PLACE_BYTES: usize = size_of::<(usize, usize)>();
+/// A batch of one part in so many of the largest is not merged with others.
+const PASSED_PART: usize = 4;
 
 /// Distributes the batches of one edge.
 pub struct RowPartitioner {
@@ -197,9 +202,19 @@ impl HashRule {
         let batches: Vec<&RecordBatch> = open.iter().collect();
         let rows_max = (self.batch_bytes_max / row_bytes.max(1)).clamp(1, BATCH_ROWS);
         for (to, rows) in self.rows.iter_mut().enumerate() {
-            for chunk in rows.chunks(rows_max) {
-                full.push_back((to, gather_rows(&batches, chunk)?));
+            let mut emit = |batch| full.push_back((to, batch));
+            let (mut start, mut end) = (0, 0);
+            while let Some(&(index, _)) = rows.get(end) {
+                let count = rows[end..].partition_point(|(batch, _)| *batch == index);
+                // A large batch whose rows have one receiver passes as it is, as between two operators with the same key.
+                if count == open[index].num_rows() && (rows_max / PASSED_PART..=rows_max).contains(&count) {
+                    gather_rows(&batches, &rows[start..end], rows_max, &mut emit)?;
+                    emit(open[index].clone());
+                    start = end + count;
+                }
+                end += count;
             }
+            gather_rows(&batches, &rows[start..], rows_max, &mut emit)?;
             // A key that was hot once does not keep its memory.
             let capacity_max = 4 * rows.len().max(64);
             rows.clear();
@@ -209,15 +224,61 @@ impl HashRule {
     }
 }
 
-fn gather_rows(batches: &[&RecordBatch], rows: &[(usize, usize)]) -> Result<RecordBatch, OperatorError> {
-    // All rows of one batch, in order: nothing needs copying.
-    if let [(first, _), .., (last, _)] = *rows
-        && first == last
-        && batches[first].num_rows() == rows.len()
-    {
-        return Ok(batches[first].clone());
+/// Emits batches of some rows, each given as its batch and its index there.
+fn gather_rows(
+    batches: &[&RecordBatch],
+    rows: &[(usize, usize)],
+    rows_max: usize,
+    emit: &mut impl FnMut(RecordBatch),
+) -> Result<(), OperatorError> {
+    for rows in rows.chunks(rows_max) {
+        let first = batches[rows[0].0];
+        // All rows of one batch, in order: nothing needs copying.
+        if rows[0].0 == rows[rows.len() - 1].0 && first.num_rows() == rows.len() {
+            emit(first.clone());
+            continue;
+        }
+        let column = |index| {
+            let parts: Vec<&dyn Array> = batches.iter().map(|batch| batch.column(index).as_ref()).collect();
+            gather_booleans(&parts, rows).map_or_else(|| interleave(&parts, rows), Ok)
+        };
+        let columns = (0..first.num_columns()).map(column).collect::<Result<_, _>>()?;
+        let options = RecordBatchOptions::new().with_row_count(Some(rows.len()));
+        emit(RecordBatch::try_new_with_options(
+            first.schema(),
+            columns,
+            &options,
+        )?);
     }
-    Ok(interleave_record_batch(batches, rows)?)
+    Ok(())
+}
+
+fn bits_of(buffer: &BooleanBuffer) -> (&[u8], usize) {
+    (buffer.values(), buffer.offset())
+}
+
+/// `None` unless the parts are booleans. Arrow's kernel takes five times as long for a boolean as for an integer.
+fn gather_booleans(parts: &[&dyn Array], rows: &[(usize, usize)]) -> Option<ArrayRef> {
+    let parts: Vec<&BooleanArray> = parts
+        .iter()
+        .map(|part| part.as_boolean_opt())
+        .collect::<Option<_>>()?;
+    let gather = |bits: Vec<(&[u8], usize)>| {
+        BooleanBuffer::collect_bool(rows.len(), |at| {
+            let (part, row) = rows[at];
+            let (bytes, bit) = (bits[part].0, bits[part].1 + row);
+            // A part without NULLs has no bits for them.
+            bytes.get(bit / 8).is_none_or(|byte| byte >> (bit % 8) & 1 != 0)
+        })
+    };
+    let nulls = parts.iter().any(|part| part.null_count() > 0).then(|| {
+        let valid = parts
+            .iter()
+            .map(|part| part.nulls().map(|nulls| bits_of(nulls.inner())));
+        NullBuffer::new(gather(valid.map(Option::unwrap_or_default).collect()))
+    });
+    let values = gather(parts.iter().map(|part| bits_of(part.values())).collect());
+    Some(Arc::new(BooleanArray::new(values, nulls)))
 }
 
 #[cfg(test)]
@@ -226,11 +287,10 @@ mod tests {
     use super::*;
     use crate::flow::channel::channel_bytes;
     use crate::testing::generator::GeneratedInput;
-    use arrow::array::{Array, ArrayRef, AsArray, Int64Array};
+    use arrow::array::Int64Array;
     use arrow::datatypes::TimestampMillisecondType;
     use proptest::prelude::*;
     use std::collections::BTreeMap;
-    use std::sync::Arc;
 
     fn texts(batch: &RecordBatch) -> Vec<(Option<String>, i64)> {
         let keys = batch.column(0).as_string::<i32>();
@@ -280,6 +340,41 @@ mod tests {
             }
             prop_assert_eq!(merged, by_key(&sent));
         }
+    }
+
+    proptest! {
+        #[test]
+        fn booleans_are_gathered_as_arrow_does(
+            values in prop::collection::vec(prop::collection::vec(prop::option::weighted(0.9, any::<bool>()), 4..30), 1..4),
+            picks in prop::collection::vec((0usize..99, 0usize..99), 0..90),
+        ) {
+            let arrays = values.iter().map(|values| BooleanArray::from(values.clone()).slice(3, values.len() - 3));
+            let arrays: Vec<BooleanArray> = arrays.collect();
+            let parts: Vec<&dyn Array> = arrays.iter().map(|array| array as &dyn Array).collect();
+            let place = |(part, row): &(usize, usize)| (part % parts.len(), row % parts[part % parts.len()].len());
+            let rows: Vec<(usize, usize)> = picks.iter().map(place).collect();
+            prop_assert_eq!(&gather_booleans(&parts, &rows).unwrap(), &interleave(&parts, &rows).unwrap());
+        }
+    }
+
+    #[test]
+    fn a_large_batch_of_one_receiver_is_not_copied_and_keeps_its_place() {
+        let mut partitioner = RowPartitioner::hash(vec![0], 1024, 2, channel_bytes(2));
+        let batch = |rows: usize| {
+            let keys: ArrayRef = Arc::new(Int64Array::from(vec![7; rows]));
+            RecordBatch::try_from_iter([("k", keys)]).unwrap()
+        };
+        let sent = [10, 20, 3000, 5, 6].map(batch);
+        for batch in &sent {
+            partitioner.push(batch.clone()).unwrap();
+        }
+        partitioner.close().unwrap();
+        let received = Vec::from_iter(partitioner.full.iter().map(|(_, batch)| batch));
+        assert_eq!(
+            Vec::from_iter(received.iter().map(|batch| batch.num_rows())),
+            [30, 3000, 11]
+        );
+        assert!(Arc::ptr_eq(received[1].column(0), sent[2].column(0)));
     }
 
     /// The rows of each batch that a partitioner sends when it is full for the first time. A row has 16 bytes.

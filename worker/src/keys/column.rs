@@ -248,7 +248,14 @@ impl PhysicalValues {
     /// If a value does not fit the type.
     pub fn into_array(self, valid: Vec<bool>, data_type: &DataType) -> Result<ArrayRef, StateError> {
         let is_whole = valid.iter().fold(true, |all, is_valid| all & is_valid);
-        let nulls = (!is_whole).then(|| NullBuffer::from(valid));
+        self.into_array_with_nulls((!is_whole).then(|| NullBuffer::from(valid)), data_type)
+    }
+
+    pub(super) fn into_array_with_nulls(
+        self,
+        nulls: Option<NullBuffer>,
+        data_type: &DataType,
+    ) -> Result<ArrayRef, StateError> {
         match self {
             Self::I64(values) => from_i64(values, nulls, data_type),
             Self::F64(values) => from_f64(values, nulls, data_type),

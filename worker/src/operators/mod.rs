@@ -66,7 +66,8 @@ pub use window::{GroupTimes, WindowAggregate, WindowAssign, WindowEnds};
 use crate::flow::debloat::WaitReason;
 use crate::flow::rounds::Rounds;
 use crate::state::{KeyedCapture, KeyedState, RestoredState, StateError};
-use arrow::array::ArrayRef;
+use arrow::array::{Array, ArrayRef, UInt32Array};
+use arrow::compute::take;
 use arrow::datatypes::SchemaRef;
 use arrow::record_batch::{RecordBatch, RecordBatchOptions};
 use holdfast_common::CheckpointId;
@@ -118,6 +119,18 @@ fn batch_of(schema: &SchemaRef, columns: Vec<ArrayRef>, rows: usize) -> Result<R
         columns,
         &options,
     )?)
+}
+
+/// Some rows of columns, NULL where the index is.
+fn pick(columns: &[ArrayRef], indices: UInt32Array) -> Result<Vec<ArrayRef>, OperatorError> {
+    let first = indices.values().first().copied().unwrap_or(0);
+    let is_slice =
+        indices.null_count() == 0 && (first..).zip(indices.values()).all(|(at, index)| at == *index);
+    let column = |column: &ArrayRef| match is_slice {
+        true => Ok(column.slice(first as usize, indices.len())),
+        false => take(column, &indices, None),
+    };
+    Ok(columns.iter().map(column).collect::<Result<_, _>>()?)
 }
 
 /// What an operator contributes to a checkpoint.

@@ -19,7 +19,7 @@ use super::unknown_retractions::UnknownRetractions;
 use super::{Collector, LateRows, NO_WATERMARK, Operator, OperatorError, RuntimeProperties};
 use crate::keys::canonical::KeyBatch;
 use crate::keys::order::OrderEncoder;
-use crate::keys::row::RowEncoder;
+use crate::keys::row::{EncodedAhead, RowEncoder};
 use crate::state::row_log::{RowGatherer, SoughtRow, StateRow, row_hash};
 use crate::state::table::{EntryIndex, StateTable};
 use crate::state::values::sequenced::{SequencedItem, Ties};
@@ -68,7 +68,7 @@ impl PendingBatch {
     fn ranked(&self, row: usize, scratch: &mut RankScratch) -> RankedRow {
         RankedRow::new(
             self.order.row(row, &mut scratch.order),
-            self.encoder.row(row, &mut scratch.row),
+            scratch.row.row(&self.encoder, row),
         )
     }
 }
@@ -77,7 +77,7 @@ impl PendingBatch {
 #[derive(Default)]
 struct RankScratch {
     order: Vec<u8>,
-    row: Vec<u8>,
+    row: EncodedAhead,
 }
 
 /// The indexes of the rows from the first rank to the last.
@@ -112,6 +112,7 @@ impl Rank {
                 rows: RowGatherer::new(input.fields())?,
                 row_numbers: spec.numbered.then(Vec::new),
                 kinds: Vec::new(),
+                input_rows: Vec::new(),
                 emits_update_before: true,
             },
             watermark_ms: NO_WATERMARK,
@@ -156,14 +157,24 @@ impl Rank {
             return Ok(());
         }
         let (ranking, mut log) = self.table.get_with_rows(slot);
-        let values = open.encoder.row(row, &mut scratch.row);
-        if self.shown == (0..1) && !self.spec.retracts && due_ms.is_none() && ranking.rows.len() == 1 {
+        let values = scratch.row.row(&open.encoder, row);
+        if self.shown == (0..1) && !self.spec.retracts && due_ms.is_none() {
             // Deduplication: a key never needs room for two rows.
             let old = ranking.rows.get(0).map(RankedRow::row);
-            self.output
-                .replace(&mut log, old, Some(StateRow::Inline(values)), 0, true)?;
-            old.into_iter().for_each(|old| log.release(old));
-            ranking.rows.change_only(|only| only.set(order, values));
+            match self.output.emits_update_before || open.rows.kinds.is_some() {
+                true => (self.output).replace(&mut log, old, Some(StateRow::Inline(values)), 0, true)?,
+                false => self.output.replace_by_input(&mut log, old, values, row)?,
+            }
+            if ranking.rows.len() == 1 {
+                old.into_iter().for_each(|old| log.release(old));
+                ranking.rows.change_only(|only| only.set(order, values));
+                return Ok(());
+            }
+            // State from before an update may have the rows of further ranks.
+            while !ranking.rows.is_empty() {
+                log.release(ranking.rows.remove(ranking.rows.len() - 1).row());
+            }
+            ranking.rows.insert(0, RankedRow::new(order, values), ties);
             return Ok(());
         }
         ranking.rows.insert(index, RankedRow::new(order, values), ties);
@@ -193,7 +204,7 @@ impl Rank {
         let (slot, ties) = (open.slots[row], self.ties());
         let (RankState { rows, .. }, mut log) = self.table.get_with_rows(slot);
         let order = open.order.row(row, &mut scratch.order);
-        let sought = SoughtRow::new(open.encoder.row(row, &mut scratch.row));
+        let sought = SoughtRow::new(scratch.row.row(&open.encoder, row));
         let is_it = |ranked: &RankedRow| log.is(ranked.row(), &sought);
         let Some(from) = rows.find_by(order, || sought.hash().into(), is_it)? else {
             self.unknown.count();
@@ -312,9 +323,11 @@ impl Operator for Rank {
     }
 
     fn drain(&mut self, out: &mut dyn Collector) -> Result<(), OperatorError> {
+        let mut input = None;
         match self.open.take() {
             Some(mut open) => {
                 self.step(&mut open)?;
+                input = Some(open.rows.batch.clone());
                 self.open = Some(open).filter(|open| open.next < open.rows.len());
             }
             None if self.backfill.is_due() => self.push_stored(out)?,
@@ -323,7 +336,7 @@ impl Operator for Rank {
         if self.open.is_none() {
             self.table.end_batch()?;
         }
-        out.emit(self.output.finish(&mut self.table)?)
+        out.emit(self.output.finish(&mut self.table, input.as_ref())?)
     }
 
     fn flush(&mut self) {

@@ -2,10 +2,10 @@
 //! a key is a partner of every left one. A left row therefore reads no right rows, and a right row reads the left ones only if
 //! it is the key's first or last.
 
-use super::probe::{OutputIndices, ProbeBatch, ProbeChange, kind_of, pick};
+use super::probe::{OutputIndices, ProbeBatch, ProbeChange, kind_of};
 use super::rows::ScanCursor;
 use super::{Join, LEFT, OuterEmission, RIGHT};
-use crate::operators::OperatorError;
+use crate::operators::{OperatorError, pick};
 use crate::state::StateError;
 use arrow::array::ArrayRef;
 use holdfast_dataflow::rows::{RowBatch, RowKind};

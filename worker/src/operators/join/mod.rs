@@ -15,11 +15,13 @@
 //! |---|---|
 //! | `rows` | the state of one key |
 //! | `probe` | a batch that probes the other side's rows |
+//! | `candidates` | the kept rows that it meets, and their columns |
 //! | `pairs` | how it finds its pairs, and what they emit |
 //! | `existence` | the same for semi and anti joins that only ask whether the other side has a row |
 //! | `ended` | the rows that need not be stored after the end of an input |
 //! | `expiry` | the sweep of a side whose TTL is shorter than the other's |
 
+mod candidates;
 mod ended;
 mod existence;
 mod expiry;
@@ -45,7 +47,7 @@ use crate::state::row_log::RowGatherer;
 use crate::state::table::{EntryIndex, StateTable};
 use crate::state::{KeyedState, StateBackend};
 use arrow::array::{ArrayRef, BooleanArray};
-use arrow::datatypes::{Schema, SchemaRef};
+use arrow::datatypes::{Field, Schema, SchemaRef};
 use holdfast_dataflow::compatibility::expired_by_ttl;
 use holdfast_dataflow::expr::RuntimeContext;
 use holdfast_dataflow::operator::{JoinKind, JoinSpec, JoinTime};
@@ -64,6 +66,8 @@ pub struct Join {
     spec: JoinSpec,
     schema: SchemaRef,
     pair_schema: SchemaRef,
+    /// For each column of a pair, whether the condition reads it.
+    condition_columns: Vec<bool>,
     table: StateTable<KeyRows>,
     /// For each side: rows of this time or before have expired under an earlier TTL.
     formerly_expired_ms: [i64; 2],
@@ -115,7 +119,10 @@ impl Join {
         runtime: &RuntimeContext,
         unknown: UnknownRetractions,
     ) -> Result<Self, OperatorError> {
-        let fields = inputs.iter().flat_map(|input| input.fields().iter().cloned());
+        let fields = inputs.iter().flat_map(|input| input.fields());
+        let fields: Vec<Field> = fields
+            .map(|field| Field::clone(field).with_nullable(true))
+            .collect();
         let mut spec = spec.clone();
         spec.condition = spec
             .condition
@@ -134,10 +141,11 @@ impl Join {
         ];
         let convert = move |rows: &mut KeyRows, version| rows.convert(&conversions, version);
         Ok(Self {
+            condition_columns: candidates::columns_read(spec.condition.as_ref(), fields.len()),
             sweep: expiry::TtlSweep::of(&spec, backend),
             spec,
             schema,
-            pair_schema: Arc::new(Schema::new(fields.collect::<Vec<_>>())),
+            pair_schema: Arc::new(Schema::new(fields)),
             table: StateTable::new("rows", backend, ttl_ms)?.converting(convert)?,
             formerly_expired_ms: [LEFT, RIGHT].map(|side| backend.history.input_expired_ms(side)),
             ttl_from_ms: backend.history.ttl_from_ms,

@@ -1,23 +1,16 @@
 //! The pairs of a probe's rows. A step finds a batch of candidates, evaluates the join's condition on all of them, and then
 //! applies the changes in their order.
 
-use super::probe::{OutputIndices, ProbeBatch, ProbeChange, in_order, kind_of, pick};
+use super::candidates::{CandidateColumns, Candidates};
+use super::probe::{OutputIndices, ProbeBatch, ProbeChange, in_order, kind_of};
 use super::rows::ScanCursor;
 use super::{Join, LEFT, OuterEmission};
 use crate::operators::failed_rows::join_condition;
-use crate::operators::{OperatorError, batch_of};
+use crate::operators::{OperatorError, batch_of, pick};
 use crate::state::StateError;
-use arrow::array::{Array, RecordBatch};
+use arrow::array::{Array, BooleanArray};
 use holdfast_dataflow::operator::{JoinKind, JoinTime};
 use holdfast_dataflow::rows::{RowBatch, RowKind};
-
-/// Rows of the probe and kept rows with equal keys: for each such pair the row, and the offset of the stored one. A change of
-/// two rows has two candidates side by side for each kept row.
-#[derive(Default)]
-struct Candidates {
-    rows: Vec<u32>,
-    offsets: Vec<usize>,
-}
 
 /// A kept row, and its candidate with each row of a change that it is a partner of.
 #[derive(Clone, Copy)]
@@ -44,10 +37,8 @@ impl Join {
         let needs_one = self.ends_with_first_pair(probe.side) && self.spec.condition.is_none();
         // Such rows are kept at once, while their key's entry is in the processor's cache.
         let keeps_rows = self.only_inserts_pairs(probe);
-        let mut found = Candidates::default();
         let len = probe.rows.len();
-        found.rows.reserve(len - probe.row);
-        found.offsets.reserve(len - probe.row);
+        let mut found = Candidates::new(len - probe.row);
         while probe.row < len {
             // A change has up to two rows.
             self.table
@@ -80,9 +71,7 @@ impl Join {
                     return Ok(false);
                 }
                 for row in row..row + width {
-                    decoder.push(group, kept.row)?;
-                    found.rows.push(row as u32);
-                    found.offsets.push(kept.offset);
+                    found.push(row, (slot, kept.offset), (group, kept.row), decoder)?;
                 }
                 Ok(!needs_one)
             })?;
@@ -105,28 +94,16 @@ impl Join {
         #[cfg(test)]
         super::tests::LARGEST_STEP.set(super::tests::LARGEST_STEP.get().max(found.rows.len()));
         let theirs = self.decoders[1 - side].finish(&mut self.table)?;
-        let pairs = || -> Result<RecordBatch, OperatorError> {
-            let mine = pick(probe.rows.batch.columns(), found.rows.clone().into())?;
-            let columns = in_order(side, mine, theirs.clone()).concat();
-            batch_of(&self.pair_schema, columns, found.rows.len())
+        let columns = CandidateColumns {
+            side,
+            probe: probe.rows.batch.columns(),
+            decoded: &theirs,
         };
-        let expr = self.spec.condition.as_ref().filter(|_| !found.rows.is_empty());
-        let failed_rows = self.failed_rows.as_ref();
+        let meets = self.test_condition(&columns, &found)?;
         if self.only_inserts_pairs(probe) {
-            let pairs = pairs()?;
-            let meets = expr
-                .map(|expr| join_condition(expr, &pairs, failed_rows))
-                .transpose()?;
-            let pairs = RowBatch::from(pairs);
-            let pairs = match meets {
-                Some(meets) => pairs.filter(&meets)?,
-                None => pairs,
-            };
-            return Ok(batch_of(&self.schema, pairs.batch.columns().to_vec(), pairs.len())?.into());
+            let (pairs, count) = columns.pairs(&found, meets.as_ref())?;
+            return Ok(batch_of(&self.schema, pairs, count)?.into());
         }
-        let meets = expr
-            .map(|expr| join_condition(expr, &pairs()?, failed_rows))
-            .transpose()?;
         let meets = |candidate: &usize| {
             meets
                 .as_ref()
@@ -159,8 +136,40 @@ impl Join {
             row += width;
         }
         let mine = pick(probe.rows.batch.columns(), picks.rows.into())?;
-        let theirs = pick(&theirs, picks.candidates.into())?;
+        let decoded = picks
+            .candidates
+            .iter()
+            .map(|candidate| candidate.map(|at| found.decoded[at as usize]));
+        let theirs = pick(&theirs, decoded.collect())?;
         self.emitted(in_order(side, mine, theirs), picks.kinds)
+    }
+
+    /// Which candidates meet the join's condition; `None` if all do.
+    fn test_condition(
+        &self,
+        columns: &CandidateColumns<'_>,
+        found: &Candidates,
+    ) -> Result<Option<BooleanArray>, OperatorError> {
+        let Some(condition) = self.spec.condition.as_ref().filter(|_| !found.rows.is_empty()) else {
+            return Ok(None);
+        };
+        let whole = || {
+            let (pairs, count) = columns.pairs(found, None)?;
+            batch_of(&self.pair_schema, pairs, count)
+        };
+        // A dead letter has all columns.
+        if self.failed_rows.is_some() {
+            return join_condition(condition, &whole()?, self.failed_rows.as_ref()).map(Some);
+        }
+        let pairs = columns.read_by(found, &self.condition_columns, &self.pair_schema)?;
+        let meets = join_condition(condition, &pairs, None)?;
+        debug_assert!(
+            !condition.is_deterministic()
+                || !condition.udf_calls().is_empty()
+                || meets == join_condition(condition, &whole()?, None)?,
+            "a condition reads a column that its terms do not name"
+        );
+        Ok(Some(meets))
     }
 
     /// Whether the result of a probe is just its pairs, and no row has to count them.

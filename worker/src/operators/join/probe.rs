@@ -7,14 +7,13 @@
 use super::rows::ScanCursor;
 use super::{Join, LEFT, OuterEmission};
 use crate::keys::column::PhysicalColumn;
-use crate::keys::row::RowEncoder;
+use crate::keys::row::{EncodedAhead, RowEncoder};
 use crate::operators::{OperatorError, fan_out};
 use crate::state::StateError;
 use crate::state::row_log::{StateRow, row_hash};
 use crate::state::table::EntryIndex;
-use arrow::array::{Array, ArrayRef, UInt32Array};
+use arrow::array::Array;
 use arrow::buffer::NullBuffer;
-use arrow::compute::take;
 use holdfast_dataflow::operator::{JoinSpec, JoinTime};
 use holdfast_dataflow::rows::{RowBatch, RowKind};
 use std::collections::BTreeSet;
@@ -43,7 +42,7 @@ pub struct ProbeBatch {
     pub change: Option<ProbeChange>,
     /// Its rows are likely to stay, so wide ones go to the row log at once, and not when their key is next stored.
     logs_rows: bool,
-    scratch: Vec<u8>,
+    encoded: EncodedAhead,
 }
 
 /// A retracted row, an accumulated one, or both.
@@ -88,21 +87,8 @@ pub fn kind_of(adds: bool) -> RowKind {
     if adds { RowKind::Insert } else { RowKind::Delete }
 }
 
-/// Some rows of columns, NULL where the index is.
-pub fn pick(columns: &[ArrayRef], indices: UInt32Array) -> Result<Vec<ArrayRef>, OperatorError> {
-    let in_place = indices.null_count() == 0 && (0..).zip(indices.values()).all(|(at, index)| at == *index);
-    let column = |column: &ArrayRef| {
-        if in_place {
-            Ok(column.slice(0, indices.len()))
-        } else {
-            take(column, &indices, None)
-        }
-    };
-    Ok(columns.iter().map(column).collect::<Result<_, _>>()?)
-}
-
 /// The columns of a pair: left, then right.
-pub fn in_order(side: usize, mine: Vec<ArrayRef>, theirs: Vec<ArrayRef>) -> [Vec<ArrayRef>; 2] {
+pub fn in_order<T>(side: usize, mine: T, theirs: T) -> [T; 2] {
     if side == LEFT {
         [mine, theirs]
     } else {
@@ -154,7 +140,7 @@ impl ProbeBatch {
             row: 0,
             cursor: ScanCursor::START,
             change: None,
-            scratch: Vec::new(),
+            encoded: EncodedAhead::default(),
         })
     }
 
@@ -185,7 +171,7 @@ impl ProbeBatch {
 
     #[inline]
     fn encoded(&mut self, row: usize) -> &[u8] {
-        self.encoder.row(row, &mut self.scratch)
+        self.encoded.row(&self.encoder, row)
     }
 }
 

@@ -1,12 +1,12 @@
 //! The changelog of a Top-N: what is emitted when a row comes, goes or moves.
 
 use super::state::{RankState, RankedRow};
-use crate::operators::{OperatorError, batch_of};
+use crate::operators::{OperatorError, batch_of, pick};
 use crate::state::StateError;
-use crate::state::row_log::{GroupRows, RowGatherer, StateRow};
+use crate::state::row_log::{GroupRows, RowGatherer, SoughtRow, StateRow};
 use crate::state::table::StateTable;
 use crate::state::values::sequenced::Sequenced;
-use arrow::array::Int64Array;
+use arrow::array::{Int64Array, RecordBatch};
 use arrow::datatypes::SchemaRef;
 use holdfast_dataflow::rows::{RowBatch, RowKind};
 use std::cmp::Ordering;
@@ -16,6 +16,8 @@ use std::sync::Arc;
 pub(super) struct RankOutput {
     pub schema: SchemaRef,
     pub rows: RowGatherer,
+    /// In place of `rows`, the indexes of input rows.
+    pub input_rows: Vec<u32>,
     pub row_numbers: Option<Vec<i64>>,
     pub kinds: Vec<RowKind>,
     pub emits_update_before: bool,
@@ -54,7 +56,26 @@ impl RankOutput {
         }
     }
 
-    /// The same for rows that differ.
+    /// The same for a deduplication that emits no retractions. Its output has only rows of the input, which need no decoding.
+    #[inline(always)]
+    pub fn replace_by_input(
+        &mut self,
+        log: &mut GroupRows<'_>,
+        old: Option<StateRow<'_>>,
+        new: &[u8],
+        input_row: usize,
+    ) -> Result<(), StateError> {
+        match old {
+            Some(old) if log.is(old, &SoughtRow::new(new))? => return Ok(()),
+            Some(_) => self.kinds.push(RowKind::UpdateAfter),
+            None => self.kinds.push(RowKind::Insert),
+        }
+        self.input_rows.push(input_row as u32);
+        self.row_numbers.iter_mut().for_each(|numbers| numbers.push(1));
+        Ok(())
+    }
+
+    /// As [`Self::replace`], for rows that differ.
     #[inline(always)]
     pub fn push_change(
         &mut self,
@@ -150,8 +171,23 @@ impl RankOutput {
         )
     }
 
-    pub fn finish(&mut self, table: &mut StateTable<RankState>) -> Result<RowBatch, OperatorError> {
-        let mut columns = self.rows.finish(table)?;
+    /// `input` is the batch that has caused the changes, if one has.
+    pub fn finish(
+        &mut self,
+        table: &mut StateTable<RankState>,
+        input: Option<&RecordBatch>,
+    ) -> Result<RowBatch, OperatorError> {
+        let mut columns = match input.filter(|_| !self.input_rows.is_empty()) {
+            Some(input) => {
+                debug_assert_eq!(
+                    self.input_rows.len(),
+                    self.kinds.len(),
+                    "kept rows are among the input's"
+                );
+                pick(input.columns(), std::mem::take(&mut self.input_rows).into())?
+            }
+            None => self.rows.finish(table)?,
+        };
         if let Some(row_numbers) = &mut self.row_numbers {
             columns.push(Arc::new(Int64Array::from(std::mem::take(row_numbers))));
         }

@@ -52,7 +52,7 @@ impl GroupRows<'_> {
     }
 
     /// Appends a row if it is wide and inline. Returns what the value keeps of it.
-    #[inline]
+    #[inline(always)]
     pub fn keep<'r>(&mut self, row: StateRow<'r>) -> StateRow<'r> {
         match row {
             StateRow::Inline(bytes) if self.accepts(row) => {

@@ -1,18 +1,18 @@
 //! Collects kept rows into columns. Logged rows are read together at the end, so that their waits for memory or for snapshot
 //! storage overlap.
 
-use super::{RowRef, StateRow, row_hash};
-use crate::keys::row::{BATCH_BYTES_MAX, RowDecoder};
+use super::{RowRef, StateRow, StateRowLog, row_hash};
+use crate::keys::row::RowDecoder;
 use crate::state::StateError;
 use crate::state::store::RecordStore;
 use crate::state::table::{StateTable, StateValue};
 use arrow::array::ArrayRef;
 use arrow::datatypes::FieldRef;
-use holdfast_common::limits::BATCH_ROWS;
+use holdfast_common::limits::{BATCH_ROWS, EXCHANGE_CREDIT_BYTES};
 use prefetch_index::prefetch_index;
 
 /// Rows that are prefetched together, and the bytes of each that are.
-const FETCHED_TOGETHER: usize = 16;
+const FETCHED_TOGETHER: usize = 32;
 const FETCHED_BYTES: usize = 320;
 
 #[derive(Clone, Copy)]
@@ -33,6 +33,8 @@ pub struct RowGatherer {
     pending: Vec<GatheredRow>,
     /// Of the inline rows among them.
     copied: Vec<u8>,
+    /// A row of NULLs.
+    nulls: Vec<u8>,
     rows: usize,
     bytes: usize,
 }
@@ -47,6 +49,7 @@ impl RowGatherer {
             decoder: RowDecoder::new(fields)?,
             pending: Vec::new(),
             copied: Vec::new(),
+            nulls: vec![0; fields.len()],
             rows: 0,
             bytes: 0,
         })
@@ -58,11 +61,11 @@ impl RowGatherer {
         self.rows
     }
 
-    /// Whether the rows make a batch.
+    /// Whether the rows make a batch. A channel would have to split a larger one.
     #[inline]
     #[must_use]
     pub fn is_full(&self) -> bool {
-        self.rows >= BATCH_ROWS || self.bytes >= BATCH_BYTES_MAX
+        self.rows >= BATCH_ROWS || self.bytes >= EXCHANGE_CREDIT_BYTES
     }
 
     /// Adds a row of a key in this key group.
@@ -82,6 +85,12 @@ impl RowGatherer {
             StateRow::Logged(row) => self.pending.push(GatheredRow::Logged { group, row }),
         }
         Ok(())
+    }
+
+    /// Counts a collected row once more for the size of the batch, because the caller repeats it.
+    #[inline]
+    pub fn count_again(&mut self, row: StateRow<'_>) {
+        self.bytes += row.row_bytes();
     }
 
     pub fn push_nulls(&mut self) {
@@ -113,25 +122,24 @@ impl RowGatherer {
         store.fetch_pages(self.pending.iter().filter_map(logged))?;
         let mut copied = self.copied.as_slice();
         for some in self.pending.chunks(FETCHED_TOGETHER) {
-            for (group, row) in some.iter().filter_map(logged) {
-                let bytes = store.rows.row_in_memory(group, row).unwrap_or_default();
-                for offset in (0..bytes.len().min(FETCHED_BYTES)).step_by(64) {
-                    prefetch_index(bytes, offset);
+            let mut rows = [&[][..]; FETCHED_TOGETHER];
+            let mut unread = [None; FETCHED_TOGETHER];
+            for (at, pending) in some.iter().enumerate() {
+                match *pending {
+                    GatheredRow::Logged { .. } => unread[at] = logged(pending),
+                    GatheredRow::Copied(len) => (rows[at], copied) = copied.split_at(len),
+                    GatheredRow::Nulls => rows[at] = &self.nulls,
                 }
             }
-            for pending in some {
-                match *pending {
-                    GatheredRow::Logged { group, row } => {
-                        let bytes = store.logged_row(group, row)?;
-                        debug_assert_eq!(row_hash(bytes), row.hash, "a reference names another row");
-                        self.decoder.push(bytes)?;
-                    }
-                    GatheredRow::Copied(len) => {
-                        let (bytes, rest) = copied.split_at(len);
-                        copied = rest;
-                        self.decoder.push(bytes)?;
-                    }
-                    GatheredRow::Nulls => self.decoder.push_nulls(),
+            let mut all = rows;
+            if find_in_memory(&store.rows, &unread, &mut all) {
+                self.decoder.push_all(&mut all[..some.len()])?;
+                continue;
+            }
+            for (bytes, unread) in rows[..some.len()].iter().zip(unread) {
+                match unread {
+                    Some((group, row)) => self.decoder.push(store.logged_row(group, row)?)?,
+                    None => self.decoder.push(bytes)?,
                 }
             }
         }
@@ -139,4 +147,22 @@ impl RowGatherer {
         self.copied.clear();
         Ok(())
     }
+}
+
+/// Sets those `rows` that are `logged`, and prefetches them. False unless all are in memory.
+fn find_in_memory<'a>(log: &'a StateRowLog, logged: &[Option<(u32, RowRef)>], rows: &mut [&'a [u8]]) -> bool {
+    for (logged, found) in logged.iter().zip(rows) {
+        let Some((group, row)) = *logged else {
+            continue;
+        };
+        let Some(bytes) = log.row_in_memory(group, row) else {
+            return false;
+        };
+        debug_assert_eq!(row_hash(bytes), row.hash, "a reference names another row");
+        for offset in (0..bytes.len().min(FETCHED_BYTES) + 48).step_by(64) {
+            prefetch_index(bytes, offset);
+        }
+        *found = bytes;
+    }
+    true
 }

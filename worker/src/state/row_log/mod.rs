@@ -216,18 +216,23 @@ impl StateRowLog {
         self.spill.file_bytes()
     }
 
-    #[inline]
+    /// Inlined, since a reference that is returned in memory waits for the row's copy.
+    #[inline(always)]
     pub fn append(&mut self, group: u32, row: &[u8]) -> RowRef {
         let index = self.index_of(group);
-        let open = &mut self.groups[index].open;
-        let appended = open.append(row);
+        if self.groups[index].open.is_full(row) {
+            self.end_page(index);
+        }
         self.row_bytes += row.len();
-        if open.is_full() {
+        let appended = self.groups[index].open.append(row);
+        // Only pages that have ended can be spilled.
+        if row.len() > page::PAGE_BYTES {
             self.end_page(index);
         }
         appended
     }
 
+    #[inline(never)]
     fn end_page(&mut self, index: usize) {
         if let Some(page) = self.groups[index].open.finish() {
             self.row_bytes -= page.row_bytes();

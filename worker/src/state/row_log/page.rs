@@ -15,14 +15,22 @@ use crate::state::StateError;
 use crate::state::capture::VisitRecord;
 use crate::state::spill::{SpillFile, checksum_mismatch};
 use crate::state::store::record::{CHUNK_MARK, HASH_FOLLOWS, StateRecord};
+use bytes::Bytes;
+use holdfast_common::crc32c;
 use holdfast_common::keygroup::key_hash;
+use prefetch_index::prefetch_index;
 use std::borrow::Cow;
 use std::iter::Peekable;
 use std::ops::Range;
 use std::sync::Arc;
 
-/// A page ends with the row that reaches this size. A lazy restore reads whole pages, and a spilled one takes 32 bytes of memory.
+/// Only a page with one row exceeds this size, which is one that the allocator has. A lazy restore reads whole pages, and a
+/// spilled one takes 40 bytes of memory.
 pub const PAGE_BYTES: usize = 8 << 10;
+/// A page with more unused room moves to a buffer of its own size.
+const UNUSED_BYTES_MAX: usize = PAGE_BYTES / 8;
+/// So many bytes after a new row are prefetched for the next. Rows of other key groups come between the two.
+const PREFETCHED_BYTES: usize = 256;
 const HEADER_BYTES: usize = CHUNK_MARK.len() + size_of::<u16>();
 const STRETCH_BYTES: usize = 2 * size_of::<u16>();
 
@@ -172,7 +180,7 @@ pub(super) fn row_in(page: &[u8], row: RowRef) -> Option<&[u8]> {
 #[derive(Default)]
 pub(super) struct OpenPage {
     number: u64,
-    /// Empty, or a page. The buffer serves all pages, so that it stays in the processor's cache.
+    /// Empty, or a page.
     bytes: Vec<u8>,
 }
 
@@ -195,25 +203,35 @@ impl OpenPage {
         self.bytes.len().saturating_sub(HEADER_BYTES)
     }
 
+    /// Whether the page must end before this row.
     #[inline]
-    pub fn is_full(&self) -> bool {
-        self.row_bytes() >= PAGE_BYTES
+    pub fn is_full(&self, row: &[u8]) -> bool {
+        !self.bytes.is_empty() && self.bytes.len() + row.len() > PAGE_BYTES
     }
 
-    #[inline]
+    #[inline(always)]
     pub fn append(&mut self, row: &[u8]) -> RowRef {
-        debug_assert!(!self.is_full() && !row.is_empty());
+        debug_assert!(!self.is_full(row) && !row.is_empty());
         if self.bytes.is_empty() {
-            self.bytes.extend_from_slice(&CHUNK_MARK);
-            self.bytes.extend_from_slice(&0_u16.to_le_bytes());
+            self.begin(row);
         }
         let place = self.number << 16 | self.row_bytes() as u64;
         self.bytes.extend_from_slice(row);
+        for ahead in (64..=PREFETCHED_BYTES).step_by(64) {
+            prefetch_index(&self.bytes, self.bytes.len() + ahead);
+        }
         RowRef {
             place,
             len: row.len() as u32,
             hash: row_hash(row),
         }
+    }
+
+    #[cold]
+    fn begin(&mut self, row: &[u8]) {
+        self.bytes.reserve_exact(PAGE_BYTES.max(HEADER_BYTES + row.len()));
+        self.bytes.extend_from_slice(&CHUNK_MARK);
+        self.bytes.extend_from_slice(&0_u16.to_le_bytes());
     }
 
     #[inline]
@@ -226,10 +244,13 @@ impl OpenPage {
         if self.bytes.is_empty() {
             return None;
         }
-        let page = LogPage::new(self.number, &self.bytes);
+        let bytes = match self.bytes.capacity() - self.bytes.len() > UNUSED_BYTES_MAX {
+            true => Bytes::copy_from_slice(&self.bytes),
+            false => std::mem::take(&mut self.bytes).into(),
+        };
+        let page = LogPage::owning(self.number, bytes);
         self.number += 1;
         self.bytes.clear();
-        self.bytes.shrink_to(2 * PAGE_BYTES);
         Some(page)
     }
 }
@@ -240,7 +261,7 @@ pub(super) struct SpilledPageFile(pub Arc<dyn SpillFile>);
 
 #[derive(Debug, Clone)]
 enum PageContent {
-    Memory(Arc<[u8]>),
+    Memory(Bytes),
     Spilled {
         file: Arc<SpilledPageFile>,
         offset: u64,
@@ -260,9 +281,13 @@ pub struct LogPage {
 impl LogPage {
     /// A copy of a page's bytes.
     pub fn new(number: u64, bytes: &[u8]) -> Self {
+        Self::owning(number, Bytes::copy_from_slice(bytes))
+    }
+
+    fn owning(number: u64, bytes: Bytes) -> Self {
         Self {
-            tag: number << 1 | u64::from(stretch_count(bytes) > 0),
-            content: PageContent::Memory(bytes.into()),
+            tag: number << 1 | u64::from(stretch_count(&bytes) > 0),
+            content: PageContent::Memory(bytes),
         }
     }
 
@@ -472,7 +497,7 @@ mod tests {
             [&CHUNK_MARK[..], stretches, b"abdef"].concat()
         );
         assert_eq!(page_key(0x0105, 7, 128).1, *b"\xff\x07\0\x05\x01\0\0\0\0");
-        assert_eq!(size_of::<LogPage>(), 32);
+        assert_eq!(size_of::<LogPage>(), 40);
     }
 
     proptest! {
