@@ -18,8 +18,9 @@ use std::time::Duration;
 
 /// A buffer of this size is flushed whatever the options say.
 const BUFFER_BYTES_MAX: usize = 8 << 20;
-/// While the server is busy, a flush grows to so many rows. The fixed cost of a transaction is then about a tenth of a `COPY`.
-const BUFFER_ROWS_MAX: usize = 2 * BATCH_ROWS;
+/// While the server is busy, a flush grows to so many rows. That spreads the fixed cost of a transaction, but the checkpoint
+/// after a sudden slowdown waits for two such flushes.
+const BUFFER_ROWS_MAX: usize = BATCH_ROWS;
 /// A `DELETE` of all rows takes as long as the table is large.
 const TRUNCATE_TIMEOUT: Duration = Duration::from_secs(3600);
 const CONSTANT_KEY: &str = "another writer's keys may differ from the job's only in a constant or metadata, which is not \
