@@ -2,7 +2,7 @@
 //! rows.
 
 use crate::nexmark::rates::geometric_mean;
-use crate::rounds::{Bench, HOLDFAST, output_of};
+use crate::rounds::{Bench, HOLDFAST, Readings, output_of};
 use crate::system::{Contender, Setup, System};
 use anyhow::Result;
 use std::path::{Path, PathBuf};
@@ -10,6 +10,8 @@ use std::process::Command;
 
 const DUCKDB: &str = "DuckDB";
 const CPU: &str = "CPU time, ms";
+/// Without the coordinator, which plans and schedules. The profile `release` does not optimise the planner.
+const WORKER_CPU: &str = "CPU time of the worker, ms";
 const QUERIES: u32 = 22;
 
 #[derive(clap::Args)]
@@ -38,19 +40,23 @@ pub fn measure(bench: &mut Bench, args: &Args) -> Result<()> {
         let script = std::fs::read_to_string(dir.join(format!("h{number}.sql")))?;
         bench.in_turns(&case, &[HOLDFAST, DUCKDB], |at| {
             holdfast.wait_idle()?;
-            let seconds = match at {
-                0 => seconds_on_holdfast(&mut holdfast, &script)?,
-                _ => output_of(peer(&args.duckdb).arg("time").arg(&dir).arg(number.to_string()))?.parse()?,
-            };
-            Ok(vec![(CPU, 1e3 * seconds)])
+            if at == 0 {
+                return on_holdfast(&mut holdfast, &script);
+            }
+            let seconds = output_of(peer(&args.duckdb).arg("time").arg(&dir).arg(number.to_string()))?;
+            let millis = 1e3 * seconds.parse::<f64>()?;
+            Ok(vec![(CPU, millis), (WORKER_CPU, millis)])
         })?;
         cases.push(case);
     }
-    for system in [HOLDFAST, DUCKDB] {
+    for (system, measure) in [HOLDFAST, DUCKDB]
+        .into_iter()
+        .flat_map(|system| [(system, CPU), (system, WORKER_CPU)])
+    {
         for round in 0..bench.rounds {
-            let samples = cases.iter().map(|case| bench.run.samples(case, system, CPU));
+            let samples = cases.iter().map(|case| bench.run.samples(case, system, measure));
             if let Some(mean) = geometric_mean(samples.map(|samples| samples.get(round).copied())) {
-                bench.run.add("Geometric mean", system, CPU, mean);
+                bench.run.add("Geometric mean", system, measure, mean);
             }
         }
     }
@@ -65,10 +71,11 @@ fn peer(python: &Path) -> Command {
     command
 }
 
-/// With the coordinator's time, because DuckDB's includes its planning.
-fn seconds_on_holdfast(holdfast: &mut System, script: &str) -> Result<f64> {
-    let before = holdfast.cluster_cpu_seconds()?;
+fn on_holdfast(holdfast: &mut System, script: &str) -> Result<Readings> {
+    let (cluster, worker) = (holdfast.cluster_cpu_seconds()?, holdfast.cpu_seconds()?);
     let job = holdfast.submit(script)?;
     job.wait_until(|job| job["state"] == "FINISHED")?;
-    Ok(holdfast.cluster_cpu_seconds()? - before)
+    let worker = holdfast.cpu_seconds()? - worker;
+    let cluster = holdfast.cluster_cpu_seconds()? - cluster;
+    Ok(vec![(CPU, 1e3 * cluster), (WORKER_CPU, 1e3 * worker)])
 }

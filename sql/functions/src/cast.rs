@@ -284,7 +284,12 @@ pub(crate) fn decimal_to_double(unscaled: i128, precision: u8, scale: i8) -> f64
     /// Whole numbers up to here, and powers of ten up to that one, are doubles: their quotient is rounded once.
     const EXACT: u128 = 1 << 53;
     const POWER_MAX: i8 = 22;
+    const POWERS: [f64; 10] = [1e0, 1e1, 1e2, 1e3, 1e4, 1e5, 1e6, 1e7, 1e8, 1e9];
     let exact = unscaled.unsigned_abs() <= EXACT && scale <= POWER_MAX;
+    // The conversion of 128 bits and `powi` are calls, and take several times as long as the division.
+    if let (true, Ok(unscaled), Some(power)) = (exact, i64::try_from(unscaled), POWERS.get(scale as usize)) {
+        return unscaled as f64 / power;
+    }
     if exact || precision <= 18 {
         return unscaled as f64 / 10f64.powi(i32::from(scale));
     }

@@ -8,7 +8,7 @@ mod later;
 mod turns;
 
 use super::api::Deployment;
-use super::debloating::debloating;
+use super::debloating::{debloating, is_batch};
 use super::ended_inputs::InputEnds;
 use super::error::EngineError;
 use super::events::EventQueue;
@@ -138,8 +138,11 @@ pub fn build(deployment: &Deployment, env: &BuildEnvironment) -> Result<BuiltTas
     let mut builder = TaskBuilder {
         deployment,
         env,
-        backend: StateBackend::of(&deployment.settings, deployment.graph.max_parallelism)
-            .map_err(EngineError::Backend)?,
+        backend: StateBackend {
+            is_batch: is_batch(deployment, &*env.registry)?,
+            ..StateBackend::of(&deployment.settings, deployment.graph.max_parallelism)
+                .map_err(EngineError::Backend)?
+        },
         cells: BTreeMap::new(),
         alignment: alignment_groups(deployment, &env.events),
         inbound: BTreeMap::new(),

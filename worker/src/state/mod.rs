@@ -85,6 +85,8 @@ pub struct StateBackend {
     pub spill_stores: Option<Arc<dyn SpillStoreFactory>>,
     /// Checkpoints name the runs of earlier ones, so a restored checkpoint stays while it is being loaded.
     pub is_incremental: bool,
+    /// The job is a batch job, which stores its state rarely and reads nearly all of it again.
+    pub is_batch: bool,
     /// State up to this size is stored in a checkpoint's part.
     pub inline_bytes_max: usize,
     /// Which values are stored in chunks or in pieces, and which rows in the row log.
@@ -142,6 +144,7 @@ impl StateBackend {
                 .unwrap_or(true),
             inline_bytes_max: usize::try_from(settings.get(&options::CHECKPOINT_INLINE)?.0)
                 .unwrap_or(usize::MAX),
+            is_batch: false,
             chunk_sizes: ChunkSizes::USUAL,
             owner: StateOwner {
                 groups: 0..groups,

@@ -10,6 +10,8 @@ use holdfast_dataflow::rows::RowBatch;
 
 /// A filter of 1 MiB passes one in twenty absent keys if it has a million keys.
 const FILTER_WORD_BITS: u32 = 17;
+/// With so many, about one in 200 other keys passes.
+const SET_BITS_PER_WORD_MAX: usize = 4;
 /// After a batch from which the filter drops less than a quarter, so many batches are not filtered.
 const UNFILTERED_BATCHES: u32 = 32;
 
@@ -18,6 +20,8 @@ const UNFILTERED_BATCHES: u32 = 32;
 struct KeyFilter {
     /// Empty until the first key.
     words: Vec<u64>,
+    /// How often it has been halved.
+    folds: u32,
 }
 
 impl KeyFilter {
@@ -37,14 +41,31 @@ impl KeyFilter {
             self.words = vec![0; 1 << FILTER_WORD_BITS];
         }
         for (word, bits) in hashes.iter().copied().map(Self::place) {
-            self.words[word] |= bits;
+            self.words[word >> self.folds] |= bits;
         }
     }
 
     #[inline]
     fn may_contain(&self, hash: u64) -> bool {
         let (word, bits) = Self::place(hash);
-        self.words.get(word).is_some_and(|word| word & bits == bits)
+        self.words
+            .get(word >> self.folds)
+            .is_some_and(|word| word & bits == bits)
+    }
+
+    /// Halves it while it stays sparse, so that a filter of few keys fits the processor's cache.
+    fn fold(&mut self) {
+        let set_bits: usize = self.words.iter().map(|word| word.count_ones() as usize).sum();
+        while self.words.len() > 1 && set_bits <= SET_BITS_PER_WORD_MAX * self.words.len() / 2 {
+            self.words = self
+                .words
+                .as_chunks()
+                .0
+                .iter()
+                .map(|[first, second]| first | second)
+                .collect();
+            self.folds += 1;
+        }
     }
 }
 
@@ -74,6 +95,7 @@ impl JoinEnds {
     pub fn on_closed(&mut self, input: usize) {
         self.is_unstored[1 - input] = true;
         self.filters[1 - input] = None;
+        self.filters[input].iter_mut().for_each(KeyFilter::fold);
     }
 }
 
@@ -121,5 +143,26 @@ impl Join {
             let sides = &self.table.get(probe.slots[row]).sides;
             sides[LEFT].len() > 0 && sides[RIGHT].len() == 0
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use holdfast_common::keygroup::key_hash;
+
+    #[test]
+    fn a_folded_filter_has_its_keys_and_few_others() {
+        let hashes =
+            |keys: std::ops::Range<u32>| Vec::from_iter(keys.map(|key| key_hash(&key.to_le_bytes())));
+        let mut filter = KeyFilter::default();
+        filter.add(&hashes(0..1000));
+        filter.fold();
+        assert_eq!(filter.words.len(), 512);
+        assert!(hashes(0..1000).into_iter().all(|hash| filter.may_contain(hash)));
+        let passed = hashes(1000..11_000)
+            .into_iter()
+            .filter(|hash| filter.may_contain(*hash));
+        assert!(passed.count() < 200);
     }
 }

@@ -51,9 +51,10 @@ pub use chunks::ChunkSizes;
 pub(super) use pieces::named_pieces;
 
 /// The working set with `hashmap` starts with the first size. It doubles up to the second, about a million groups, while one
-/// part in [`USED_AGAIN_PART`] of it is used again. Values take three times their encoded size there.
+/// part in [`RELOADED_PART`] of it has come back from the store since the last eviction. Values take three times their encoded
+/// size there. A batch job starts with the second.
 const WORKING_SET_BYTES: (usize, usize) = (24 << 20, 192 << 20);
-const USED_AGAIN_PART: usize = 16;
+const RELOADED_PART: usize = 8;
 /// With `hashmap`, a working set beyond this size drops the values that it has not used for [`UNUSED_AFTER`].
 const WORKING_SET_IDLE_BYTES: usize = 8 << 20;
 const UNUSED_AFTER: Duration = Duration::from_secs(5);
@@ -175,7 +176,10 @@ impl<V: StateValue> StateTable<V> {
         Ok(Self {
             encoded,
             working: WorkingSet::default(),
-            working_bytes_max: WORKING_SET_BYTES.0,
+            working_bytes_max: match backend.is_batch {
+                true => WORKING_SET_BYTES.1,
+                false => WORKING_SET_BYTES.0,
+            },
             is_in_batch: false,
             shrunk_ms: None,
             swept_ms: 0,
@@ -445,7 +449,7 @@ impl<V: StateValue> StateTable<V> {
         }
         if budget.is_none()
             && bytes_max < WORKING_SET_BYTES.1
-            && self.working.has_used_again(self.working.bytes / USED_AGAIN_PART)
+            && self.working.reloaded_bytes >= self.working.bytes / RELOADED_PART
         {
             self.working_bytes_max *= 2;
             return Ok(());

@@ -202,6 +202,8 @@ pub(super) struct WorkingSet<V> {
     /// A bit for each slot that may be dirty.
     dirty: Vec<u64>,
     pub bytes: usize,
+    /// Of the values that it has loaded from the store since the last eviction.
+    pub reloaded_bytes: usize,
     /// It has every key of the store, so a key that is missing here is new.
     pub has_all_keys: bool,
     pub hot: HotValues,
@@ -221,6 +223,7 @@ impl<V> Default for WorkingSet<V> {
             open: Vec::new(),
             dirty: Vec::new(),
             bytes: 0,
+            reloaded_bytes: 0,
             has_all_keys: true,
             hot: HotValues::default(),
             layouts: Layouts::default(),
@@ -472,8 +475,12 @@ impl<V: StateValue> WorkingSet<V> {
             if std::mem::replace(&mut entry.timer_ms, due_ms) != due_ms && due_ms != NEVER {
                 store.add_timer((due_ms, entry.key.clone()));
             }
+            let is_reloaded = entry.bytes == 0 && entry.stored_bytes > 0;
             if measures_all || entry.bytes == 0 {
                 self.measure(slot);
+            }
+            if is_reloaded {
+                self.reloaded_bytes += self.entries.get(slot).bytes as usize;
             }
         }
         open.clear();
@@ -725,18 +732,6 @@ impl<V: StateValue> WorkingSet<V> {
     pub fn unused_bytes(&mut self) -> usize {
         let unused = self.entries.iter_mut().filter(|entry| entry.hits == 0);
         unused.map(|entry| entry.bytes as usize).sum()
-    }
-
-    /// Whether the entries that were found again have so many bytes. It reads only as many entries as that takes.
-    pub fn has_used_again(&mut self, bytes: usize) -> bool {
-        let mut used_bytes = 0;
-        self.entries
-            .iter_mut()
-            .filter(|entry| entry.hits > 0)
-            .any(|entry| {
-                used_bytes += entry.bytes as usize;
-                used_bytes >= bytes
-            })
     }
 
     /// Begins to count hits anew.
