@@ -8,7 +8,6 @@ pub mod backoff;
 pub mod catalog;
 pub mod clock;
 pub mod config;
-pub mod crc32c;
 pub mod delay;
 pub mod delta;
 pub mod error;

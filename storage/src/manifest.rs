@@ -8,7 +8,6 @@
 
 use crate::StorageError;
 use bytes::{BufMut, Bytes, BytesMut};
-use holdfast_common::crc32c;
 use holdfast_common::{keygroup, keys};
 use holdfast_proto::snapshot::Manifest;
 use prost::Message;

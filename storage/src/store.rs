@@ -8,7 +8,6 @@ use crate::{StorageError, StoreRefusal, StoreSettings, fault_injection, read_fil
 use bytes::Bytes;
 use futures::StreamExt;
 use holdfast_common::config::Configuration;
-use holdfast_common::crc32c;
 use holdfast_common::limits;
 use holdfast_common::location::StoreKind;
 use holdfast_proto::snapshot::ObjectRef;

@@ -5,7 +5,6 @@ use crate::client::connect;
 use crate::error::CliError;
 use crate::output::console::{print, print_json};
 use crate::output::{bytes, counted};
-use holdfast_common::crc32c;
 use holdfast_coordinator::recovery::{Survivor, SurvivorError};
 use holdfast_local::IoContext;
 use holdfast_local::exit::Exit;

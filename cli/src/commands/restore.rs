@@ -6,7 +6,6 @@ use crate::error::CliError;
 use crate::output::{counted, printable, span, timestamp};
 use holdfast_common::catalog::StoredDefinitions;
 use holdfast_common::clock::{Clock, SystemClock};
-use holdfast_common::crc32c;
 use holdfast_common::secrets::{hide_script, is_masked};
 use holdfast_coordinator::recovery::{Survivor, backup_summary};
 use holdfast_machine::State;

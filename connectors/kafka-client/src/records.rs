@@ -5,7 +5,6 @@ use crate::compression::Compression;
 use crate::error::Error;
 use crate::legacy;
 use bytes::{Buf, Bytes};
-use holdfast_common::crc32c;
 use holdfast_common::varint::{self, unzigzag, zigzag};
 use std::ops::Range;
 

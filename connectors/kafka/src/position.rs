@@ -2,7 +2,6 @@
 
 use super::snapshots::{SnapshotHistory, SnapshotPhase};
 use bytes::Buf;
-use holdfast_common::crc32c;
 use holdfast_dataflow::connector::{ConnectorError, SplitState};
 use holdfast_kafka_client::{EpochEnd, KafkaRecord, TopicId, TopicMetadata};
 use std::collections::BTreeMap;

@@ -8,7 +8,6 @@ use super::rows::RowAssembler;
 use super::snapshots::MissingRows;
 use super::table::{self, RecordLayout, Topics};
 use holdfast_base::snapshot_rows::SnapshotRisk;
-use holdfast_common::crc32c;
 use holdfast_common::features::KAFKA_SWEEPS;
 use holdfast_dataflow::compatibility::SourceEdits;
 use holdfast_dataflow::connector::{

@@ -13,7 +13,6 @@ use crate::state::{KvEntry, State};
 use holdfast_common::ClusterId;
 use holdfast_common::catalog::{DefinitionKey, DefinitionWrites};
 use holdfast_common::clock::UnixMillis;
-use holdfast_common::crc32c;
 use holdfast_common::limits::{KV_BYTES_MAX, KV_ENTRIES_MAX, KV_VALUE_BYTES_MAX, ZOOKEEPER_ENTRY_BYTES_MAX};
 use holdfast_proto::zookeeper::NodeRecord;
 use holdfast_tree::RestoredNodes;

@@ -1,7 +1,6 @@
 //! Entries with many writes: batches of key-value writes, and batches of ZooKeeper's data tree.
 #![allow(clippy::unwrap_used)]
 
-use holdfast_common::crc32c;
 use holdfast_common::features::FEATURE_LEVEL;
 use holdfast_common::{ClusterId, Incarnation, LeaderEpoch, NodeId};
 use holdfast_machine::{

@@ -2,7 +2,6 @@
 #![allow(clippy::unwrap_used)]
 
 use holdfast_common::catalog::{DefinitionKey, DefinitionKind};
-use holdfast_common::crc32c;
 use holdfast_common::features::FEATURE_LEVEL;
 use holdfast_common::{ClusterId, Incarnation, JobId, NodeId};
 use holdfast_machine::backup::{BackupKey, RestorableData};

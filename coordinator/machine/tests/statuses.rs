@@ -1,7 +1,6 @@
 //! The statuses of checkpoints and the reasons that block jobs are stored without loss, in the fields of release 0.5.0.
 #![allow(clippy::unwrap_used)]
 
-use holdfast_common::crc32c;
 use holdfast_common::{AttemptId, CheckpointId, ClusterId, Incarnation, JobId, NodeId};
 use holdfast_machine::blocked::BlockReason;
 use holdfast_machine::command::FailureCause;

@@ -10,7 +10,6 @@ use crate::codec::{dir_from, dir_to};
 use crate::disk::{NoFaults, create_dir, replace_file};
 use crate::error::{BootstrapError, FileFormatError};
 use crate::types::DirId;
-use holdfast_common::crc32c;
 use holdfast_common::features::FEATURE_LEVEL;
 use holdfast_common::layout::{IDENTITY_FILE, IDENTITY_MAGIC as MAGIC};
 use holdfast_common::{ClusterId, Incarnation, NodeId};

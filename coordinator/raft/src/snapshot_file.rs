@@ -8,7 +8,6 @@ use crate::disk::{DiskFaults, UnfinishedFile};
 use crate::error::FileFormatError;
 use crate::snapshot_policy::FREE_BYTES_MIN;
 use crate::types::SnapshotMeta;
-use holdfast_common::crc32c;
 use holdfast_proto::raft as pb;
 use prost::Message;
 use prost::bytes::{Buf, Bytes};

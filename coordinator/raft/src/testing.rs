@@ -9,7 +9,6 @@ use crate::store::LogEnd;
 use crate::store::simulated::{DiskWrite, SimulatedDisk, disk};
 use crate::types::{self, LogCommand, RaftPayload};
 use holdfast_common::NodeId;
-use holdfast_common::crc32c;
 use holdfast_machine::{Proposal, State};
 use parking_lot::Mutex;
 use prost::Message;

@@ -1,7 +1,6 @@
 //! Record batches as brokers send them.
 
 use bytes::Bytes;
-use holdfast_common::crc32c;
 use holdfast_kafka_client::{BatchBuilder, Compression, KafkaBatch, batches};
 
 const CHECKED_FROM: usize = 21;

@@ -1,6 +1,5 @@
 //! Stored data: checkpoint manifests, coordinators' snapshots and log records, and the positions of sources.
 
-use holdfast_common::crc32c;
 use holdfast_machine::{Proposal, State};
 use holdfast_storage::{manifest_decode, manifest_encode};
 

@@ -5,7 +5,6 @@ use crate::flow::channel::Grant;
 use crate::flow::event::{Barrier, Signal};
 use crate::flow::rounds::Rounds;
 use bytes::{BufMut, Bytes, BytesMut};
-use holdfast_common::crc32c;
 use holdfast_common::limits::{EXCHANGE_FRAME_BYTES_MAX, EXCHANGE_HELLO_BYTES_MAX};
 use holdfast_common::{AttemptId, CheckpointId, Incarnation, JobId};
 use holdfast_dataflow::cascade::{CascadeAction, RowCascade};

@@ -4,7 +4,6 @@ use super::codec::{decode_rows, encode_rows};
 use super::frame::Frame;
 use arrow::datatypes::{DataType, Field, Schema, TimeUnit};
 use bytes::Bytes;
-use holdfast_common::crc32c;
 use std::pin::pin;
 use std::sync::Arc;
 use std::task::{Context, Poll, Waker};

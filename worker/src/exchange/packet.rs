@@ -6,7 +6,6 @@
 
 use super::frame::{Frame, FrameError, content_of, from_content};
 use bytes::{Buf, Bytes};
-use holdfast_common::crc32c;
 use holdfast_common::delta::{DELTA_MESSAGE_BYTES_MAX, DeltaCodec};
 use std::io;
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};

@@ -5,7 +5,6 @@ use crate::state::runs::write::RunSink;
 use crate::state::runs::{Loading, ObjectReader, RangeRequest};
 use crate::state::{KeyedCapture, StateError};
 use bytes::Bytes;
-use holdfast_common::crc32c;
 use holdfast_proto::snapshot::{KeyGroupState, ObjectRef, SubtaskState};
 use parking_lot::Mutex;
 use std::collections::{BTreeMap, BTreeSet};

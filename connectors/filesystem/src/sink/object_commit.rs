@@ -8,7 +8,6 @@
 use super::object::{ObjectTarget, PreparedUpload, part_deadline, wait};
 use super::store_witness::StoreWitness;
 use futures::future::join_all;
-use holdfast_common::crc32c;
 use holdfast_common::limits::SINK_PART_BYTES;
 use holdfast_common::markers::COMMITTED_ROWS_LOST;
 use holdfast_dataflow::connector::{ConnectorError, ConnectorErrorKind};

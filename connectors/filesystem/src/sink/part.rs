@@ -11,7 +11,6 @@ use arrow::compute::{concat_batches, take_record_batch};
 use arrow::datatypes::{DataType, Field, Schema};
 use arrow::error::ArrowError;
 use arrow::record_batch::RecordBatch;
-use holdfast_common::crc32c;
 use holdfast_common::limits::SINK_BUFFER_BYTES;
 use holdfast_dataflow::connector::{Changelog, ConnectorError, RowKind};
 use holdfast_dataflow::rows::batch_bytes;

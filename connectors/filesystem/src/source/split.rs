@@ -11,7 +11,6 @@ use super::stream::{TextStream, line_ends_of};
 use super::versions::SuccessorComparison;
 use super::writer::WriterState;
 use crate::io_error;
-use holdfast_common::crc32c;
 use holdfast_dataflow::connector::{ConnectorError, SplitState};
 use holdfast_formats::{Consumed, FileLayout, LineEnds, TextCodec, TextDecoder};
 use std::cell::Cell;

@@ -7,7 +7,6 @@ use super::position::{FilePosition, TAIL_BYTES};
 use super::utf16;
 use crate::io_error;
 use flate2::bufread::MultiGzDecoder;
-use holdfast_common::crc32c;
 use holdfast_common::limits::{FILE_LINE_BYTES_MAX, RECORD_BYTES_MAX, SOURCE_CHUNK_BYTES};
 use holdfast_dataflow::connector::ConnectorError;
 use holdfast_formats::{

@@ -11,7 +11,6 @@ use super::split::FileSplit;
 use super::stream::text_before;
 use super::table::{FileListing, ListedFile};
 use super::text_reader::TextFileReader;
-use holdfast_common::crc32c;
 use holdfast_common::features::ROW_SAMPLES;
 use holdfast_dataflow::connector::ConnectorError;
 use std::collections::BTreeMap;

@@ -4,7 +4,6 @@
 use crate::sink::tests::SinkHarness;
 use crate::source::tests::harness::{SourceHarness, append, ids, source};
 use holdfast_common::CheckpointId;
-use holdfast_common::crc32c;
 use holdfast_dataflow::connector::{Committable, SplitState};
 use holdfast_storage::object_store::ObjectStoreExt as _;
 use holdfast_storage::{ObjectLocation, StoreSettings};

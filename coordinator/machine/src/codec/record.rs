@@ -7,7 +7,6 @@
 use super::state::{job_from, job_to};
 use super::{CodecError, Result, malformed, unknown};
 use crate::recovery::{JobRecord, MaskedScripts};
-use holdfast_common::crc32c;
 use holdfast_proto::command as pb;
 use prost::Message;
 

@@ -15,7 +15,6 @@ use super::{CodecError, Result, blocklist, catalog, malformed, timeline, unknown
 use crate::recovery_wait::RecoveryWait;
 use crate::state::{KvEntry, State};
 use holdfast_common::JobId;
-use holdfast_common::crc32c;
 use holdfast_common::inject::{self, bugs};
 use holdfast_proto::command as pb;
 use holdfast_proto::zookeeper::TreeRecord;

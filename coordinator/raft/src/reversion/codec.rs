@@ -6,7 +6,6 @@ use super::witness::Sighting;
 use crate::codec::{dir_from, dir_to, log_id_opt_from, log_id_to};
 use crate::store::RaftLogPosition;
 use crate::types::LeaderId;
-use holdfast_common::crc32c;
 use holdfast_proto::raft as pb;
 use prost::Message;
 use std::fs::File;

@@ -1,6 +1,5 @@
 //! A record of a key-value log store: version (1 byte), crc32c of the body (4, little-endian), body.
 
-use holdfast_common::crc32c;
 use std::io;
 
 const VERSION: u8 = 1;

@@ -15,7 +15,6 @@ use super::{ByteBudget, Flushed, LogBackend, LogBounds, WRITER_GONE, WriteGuard,
 use crate::codec::{payload_from, payload_to};
 use crate::types::{LeaderId, LogId, RaftEntry, RaftPayload, Vote};
 use codeq::{Decode, Encode};
-use holdfast_common::crc32c;
 use holdfast_common::inject::{self, bugs};
 use openraft::LogIdOptionExt;
 use parking_lot::Mutex;

@@ -6,7 +6,6 @@
 use super::frame;
 use super::kv::COMMITTED;
 use super::tail::{Decoded, WalRecord};
-use holdfast_common::crc32c;
 use prost::Message;
 
 const BLOCK_BYTES: usize = 32 << 10;

@@ -7,7 +7,6 @@ use super::local::LocalCopies;
 use super::ranges::RangeReader;
 use bytes::Bytes;
 use futures::{StreamExt, TryStreamExt, stream};
-use holdfast_common::crc32c;
 use holdfast_common::inject::{self, points};
 use holdfast_common::{CheckpointId, VertexId};
 use holdfast_dataflow::compatibility::StateMapping;

@@ -16,7 +16,6 @@ use crate::state::capture::VisitRecord;
 use crate::state::spill::{SpillFile, checksum_mismatch};
 use crate::state::store::record::{CHUNK_MARK, HASH_FOLLOWS, StateRecord};
 use bytes::Bytes;
-use holdfast_common::crc32c;
 use holdfast_common::keygroup::key_hash;
 use prefetch_index::prefetch_index;
 use std::borrow::Cow;

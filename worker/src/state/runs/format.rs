@@ -15,7 +15,6 @@ use crate::state::store::record::{self, StateRecord};
 use crate::state::store::timers::Timer;
 use crate::state::table::SmallBytes;
 use bytes::Bytes;
-use holdfast_common::crc32c;
 use std::ops::Range;
 
 const VERSION: u8 = 1;

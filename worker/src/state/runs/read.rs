@@ -11,7 +11,6 @@ use crate::state::store::segment::Segment;
 use crate::state::store::timers::Timer;
 use crate::state::table::SmallBytes;
 use bytes::Bytes;
-use holdfast_common::crc32c;
 use holdfast_common::keygroup::key_group;
 use holdfast_proto::snapshot::{KeyedObject, ObjectRef};
 use std::cmp::Reverse;

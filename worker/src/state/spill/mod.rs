@@ -9,7 +9,6 @@ pub mod scratch;
 
 use super::StateError;
 use holdfast_common::config::options;
-use holdfast_common::crc32c;
 use std::fmt::Debug;
 use std::sync::Arc;
 

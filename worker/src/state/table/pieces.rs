@@ -22,7 +22,6 @@ use crate::state::StateError;
 use crate::state::bytes::{StateReader, StateWriter};
 use crate::state::store::RecordStore;
 use crate::state::store::record::{self, CHUNK_MARK, HASH_FOLLOWS, HEAD_MARK, PIECE_BIT};
-use holdfast_common::crc32c;
 use holdfast_common::keygroup::key_hash;
 use std::iter::zip;
 use std::ops::Range;
