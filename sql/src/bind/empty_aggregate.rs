@@ -7,7 +7,7 @@
 use super::correlation::{self, Decorrelated};
 use super::expr::ExprScope;
 use super::subquery::SelectContext;
-use super::{Typed, size};
+use super::{Typed, existence, size};
 use crate::columns::ColumnResolver;
 use crate::error::{self, DataFusionResult, Pos, Result};
 use crate::plan::nodes::group_aggregate::LogicalGroupAggregate;
@@ -38,6 +38,8 @@ pub(super) fn scalar(
     if !rules.empty_subqueries {
         return Ok(None);
     }
+    // One row is distinct anyway.
+    let subquery = &existence::with_duplicates(subquery).map_err(error::at(pos))?;
     let Some((aggregate, group)) = aggregate_below(subquery) else {
         return Ok(None);
     };
