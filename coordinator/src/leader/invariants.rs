@@ -14,7 +14,7 @@ pub(super) fn assert_effects(state: &State, effects: &[Effect]) {
     for effect in effects {
         match effect {
             Effect::Send { body, .. } => assert_command(state, body),
-            Effect::Collect { job, work } => assert_collection(&state.jobs[job], work),
+            Effect::Collect { job, work } => assert_collection(state, &state.jobs[job], work),
             _ => {}
         }
     }
@@ -72,11 +72,12 @@ fn assert_command(state: &State, body: &Body) {
     }
 }
 
-fn assert_collection(job: &Job, work: &CollectWork) {
-    let retained = job.checkpoints.values().filter(|c| !c.is_retired());
+fn assert_collection(state: &State, job: &Job, work: &CollectWork) {
+    let queried = state.kept_for_queries(job);
+    let retained = (job.checkpoints.values()).filter(|c| !c.is_retired() || queried.contains(&c.id));
     assert_invariant!(
         retained.map(|c| c.id).eq(work.kept.iter().map(|c| c.id)),
-        "a collection keeps every retained checkpoint: {work:?}"
+        "a collection keeps every retained or queried checkpoint: {work:?}"
     );
     assert_invariant!(
         work.orphans_below != Some(EVERYTHING) || job.status.is_terminal(),
