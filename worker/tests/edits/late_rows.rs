@@ -8,13 +8,14 @@ const ROWS: [&str; 6] = ["1 10", "1 31", "2 3", "1 34", "3 4", "1 40"];
 const TUMBLE: &str = "TABLE(TUMBLE(TABLE e, DESCRIPTOR(ts), INTERVAL '10' SECOND))";
 const WITH_TABLE: &str = ", 'late-rows.table' = 'late'";
 
+/// The source has one subtask. The watermark would otherwise wait until the others have ended, which races with the first rows.
 fn script(delay_ms: u64, options: &str, query: &str) -> String {
     format!(
         "CREATE TABLE late (table_name STRING, record_value STRING) ROWS('');
          CREATE TABLE o1 (k INT, n BIGINT) ROWS(''); CREATE TABLE o2 (k INT, n BIGINT) ROWS('');
          CREATE TABLE o3 (k INT, n BIGINT) ROWS('');
          CREATE TABLE e (k INT, ts TIMESTAMP(3), WATERMARK FOR ts AS ts - INTERVAL '{}.{:03}' SECOND)
-         ROWS('', 'fed' = 'append'{options}); {query}",
+         ROWS('', 'fed' = 'append', 'scan.parallelism' = '1'{options}); {query}",
         delay_ms / 1000,
         delay_ms % 1000
     )
