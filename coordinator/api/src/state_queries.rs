@@ -67,7 +67,9 @@ async fn state_of(api: &Api, job: &Arc<Job>) -> Result<Arc<QueryableState>, ApiE
     let planned = Arc::clone(job);
     let planner = &api.deps.planner;
     let planning = planner.run_limited(move |registry| {
-        holdfast_sql::queryable_state(&planned.sql, &planned.settings, registry)
+        // A restart, a rescale, and an update that takes the checkpoint as its own leave no mapping.
+        let is_inherited = planned.mapping.is_some();
+        holdfast_sql::queryable_state(&planned.sql, &planned.settings, is_inherited, registry)
     });
     let state = Arc::new(planning.await??);
     api.queryable_states.insert(job, Arc::clone(&state));

@@ -11,16 +11,24 @@ use holdfast_dataflow::connector::ConnectorRegistry;
 use holdfast_dataflow::state_query::{QueriedJob, QueryableState};
 use std::collections::BTreeMap;
 
-/// The tables and views that can be queried of the job with this script and these settings.
+/// The tables and views that can be queried of the job with this script and these settings. `is_inherited`: an update
+/// or a restore has given it state that another script may have stored.
 ///
 /// # Errors
 /// If the job cannot be planned.
 pub fn queryable_state(
     sql: &str,
     settings: &BTreeMap<String, String>,
+    is_inherited: bool,
     registry: &dyn ConnectorRegistry,
 ) -> Result<QueryableState> {
-    stack::deep(|| state_model(sql, settings, registry).map(|mut model| model.queryable(registry)))?
+    stack::deep(|| -> Result<QueryableState> {
+        let mut model = state_model(sql, settings, registry)?;
+        if is_inherited {
+            model.mark_inherited();
+        }
+        Ok(model.queryable(registry))
+    })?
 }
 
 /// The job that the leader has resolved for a state query with these settings.

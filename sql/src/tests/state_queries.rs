@@ -37,7 +37,7 @@ fn job(statements: &str, query: &str) -> QueriedJob {
     QueriedJob {
         reference: "ops".to_owned(),
         id: "1f".to_owned(),
-        state: queryable_state(&sql, &settings, &FakeRegistry).unwrap(),
+        state: queryable_state(&sql, &settings, false, &FakeRegistry).unwrap(),
         sql,
         settings,
         ..QueriedJob::default()
@@ -207,6 +207,67 @@ fn a_query_reads_the_columns_of_the_operators_that_store_its_tables() {
         assert_eq!(found, expected, "{query}");
         assert!(!crate::explain(&graph).contains("sesame"));
     }
+}
+
+#[test]
+fn state_from_another_script_has_no_plain_names() {
+    let mut job = job(KEEP, "SELECT airport, n + seconds FROM totals");
+    job.state = queryable_state(&job.sql, &job.settings, true, &FakeRegistry).unwrap();
+    assert_eq!(
+        Vec::from_iter(job.state.tables.iter().map(signature)),
+        ["results$state(k*, v)", "totals$state(airport*, n, seconds)"]
+    );
+    plan_query(&job, "SELECT * FROM totals$state").unwrap();
+    let error = plan_query(&job, "SELECT * FROM totals").unwrap_err();
+    assert!(error.message.contains("an update or a restore"), "{error}");
+}
+
+fn table<'a>(job: &'a QueriedJob, name: &str) -> &'a QueryableTable {
+    let found = job.state.tables.iter().find(|table| table.name == name);
+    found.unwrap_or_else(|| panic!("no {name} in {:?}", job.state))
+}
+
+#[test]
+fn a_full_join_lacks_only_the_rows_with_null_keys() {
+    let query = "SELECT p.model, f.id FROM flights f FULL JOIN planes p ON f.origin = p.model";
+    assert_eq!(
+        table(&job(KEEP, query), "results$state").differences,
+        [
+            "only the rows where model IS NOT NULL",
+            "only the rows where origin IS NOT NULL"
+        ]
+    );
+    // Either input may have ended first, so a row could wrongly appear without a partner.
+    assert!(
+        job("", query)
+            .state
+            .tables
+            .iter()
+            .all(|table| table.script_name() != "results")
+    );
+}
+
+#[test]
+fn a_note_has_the_names_of_the_script() {
+    let query =
+        "SELECT origin, id FROM flights f WHERE NOT EXISTS (SELECT 1 FROM planes p WHERE p.model = f.origin)";
+    assert_eq!(
+        table(&job(KEEP, query), "planes$state").differences,
+        ["only the rows where model IS NOT NULL"]
+    );
+}
+
+#[test]
+fn a_primary_key_of_a_sink_is_looked_up() {
+    let mut job = job(KEEP, "SELECT airport, n FROM totals");
+    job.sql = format!(
+        "{DEFINITIONS} CREATE TABLE keyed (k STRING, v BIGINT, PRIMARY KEY (k) NOT ENFORCED) WITH ('connector' = 'changes');
+         INSERT INTO keyed SELECT airport, n FROM totals;"
+    );
+    job.state = queryable_state(&job.sql, &job.settings, false, &FakeRegistry).unwrap();
+    assert_eq!(signature(table(&job, "keyed")), "keyed(k*, v)");
+    let plan = crate::explain(&plan_query(&job, "SELECT * FROM keyed WHERE k = 'JFK'").unwrap());
+    assert!(!plan.contains("NOT_NULL"), "{plan}");
 }
 
 #[test]

@@ -258,6 +258,39 @@ fn small_and_large_state_is_queried_by_the_names_of_its_script() {
     });
 }
 
+#[test]
+fn plain_names_outlast_a_rescale_but_not_an_added_aggregate() {
+    with_cluster("state-query-update", options(1), |cluster| {
+        add_file(cluster, "orders", "1", "1,10\n1,20\n2,30\n")?;
+        let script = |calls: &str, columns: &str| {
+            format!(
+                "SET 'pipeline.name' = 'ops'; SET 'execution.checkpointing.interval' = '200 ms';
+                 CREATE TABLE orders (shop INT, price INT) WITH ('connector' = 'filesystem', 'format' = 'csv', 'path' = '{}',
+                   'source.monitor-interval' = '50 ms');
+                 CREATE TABLE totals (shop INT, {columns}) WITH ('connector' = 'blackhole');
+                 INSERT INTO totals SELECT shop, {calls} FROM orders GROUP BY shop;",
+                cluster.home().join("orders").display()
+            )
+        };
+        let job = cluster.submit_running(&script("COUNT(*)", "n BIGINT"))?;
+        let counts = "SELECT * FROM totals ORDER BY shop";
+        expect_rows(cluster, counts, &["1 2", "2 1"])?;
+        cluster.cli(&["rescale", &job.0, "-p", "2"])?.expect_code(0)?;
+        expect_rows(cluster, counts, &["1 2", "2 1"])?;
+
+        let edited = script("COUNT(*), SUM(price)", "n BIGINT, revenue INT");
+        std::fs::write(cluster.home().join("edited.sql"), edited)?;
+        cluster.cli(&["update", &job.0, "edited.sql"])?.expect_code(0)?;
+        add_file(cluster, "orders", "2", "2,5\n")?;
+        let stored = "SELECT * FROM totals$state ORDER BY shop";
+        expect_rows(cluster, stored, &["1 2 NULL", "2 2 5"])?;
+        ask(cluster, counts)?
+            .expect_code(2)?
+            .expect_text("an update or a restore")?;
+        Ok(())
+    });
+}
+
 /// The manifest of the checkpoint that a query reads.
 fn manifest_of(cluster: &Cluster, query: &JobId) -> Result<PathBuf> {
     let config = cluster

@@ -16,6 +16,7 @@ use datafusion_common::ScalarValue;
 use datafusion_common::tree_node::TreeNode;
 use datafusion_expr::{Expr, LogicalPlan, Union, lit};
 use holdfast_dataflow::state_query::QueriedJob;
+use holdfast_functions::BoundFunction;
 use std::collections::{BTreeSet, HashMap};
 use std::sync::Arc;
 
@@ -52,6 +53,7 @@ impl StateAnswer {
         let input = ColumnResolver::new(self.plan.schema());
         let (mut outputs, mut columns) = (Vec::new(), Vec::new());
         for ((table, field), expr) in wanted.schema().iter().zip(exprs) {
+            let expr = expr.map(without_null_check);
             let access = match &expr {
                 Some(expr) => access_of(expr, &input, &self.columns),
                 None => ColumnAccess::Omitted,
@@ -68,6 +70,15 @@ impl StateAnswer {
             columns,
             differences: self.differences,
         })
+    }
+}
+
+/// The value in a sink's `NOT_NULL` call, which the job has checked already. The call would hide that the value is a key.
+fn without_null_check(expr: Expr) -> Expr {
+    let is_check = BoundFunction::of(&expr).is_some_and(|function| function.name == "NOT_NULL");
+    match expr {
+        Expr::ScalarFunction(mut call) if is_check => call.args.swap_remove(0),
+        other => other,
     }
 }
 
@@ -145,7 +156,7 @@ impl StateRewriter<'_> {
         let mut differences = BTreeSet::from_iter(stored.differences.iter().cloned());
         for (id, written) in &stored.rows.filters {
             if !wanted.filters.contains_key(id) && !implied.contains(id) {
-                differences.insert(format!("only the rows where {}", sqltext::text(written)));
+                differences.insert(self.filter_difference(*id, written));
             }
         }
         let rows = StateAnswer {
@@ -155,6 +166,22 @@ impl StateRewriter<'_> {
         };
         let exprs = wanted.columns.iter().map(|id| self.terms.express(*id, &known));
         rows.projected(plan, exprs.collect()).map(Some)
+    }
+
+    /// The difference that a filter makes. It names no column of the planner's own, which begin with `$`.
+    fn filter_difference(&self, id: TermId, written: &Expr) -> String {
+        let is_internal = written
+            .column_refs()
+            .iter()
+            .any(|column| column.name.starts_with('$'));
+        let condition = match is_internal {
+            true => self.terms.over_table_columns(id),
+            false => Some(written.clone()),
+        };
+        match condition {
+            Some(condition) => format!("only the rows where {}", sqltext::text(&condition)),
+            None => "only the rows that pass a condition on a computed value".to_owned(),
+        }
     }
 
     /// Computes the root of `plan` over the answers for its inputs.
@@ -226,15 +253,25 @@ impl StateRewriter<'_> {
     /// The answer for one input of a join.
     fn join_input(&mut self, join: &LogicalJoin, side: usize) -> DataFusionResult<Option<StateAnswer>> {
         let input = &join.inputs[side];
-        let mut implied = BTreeSet::new();
-        if !join.options.emits_unmatched(side) {
-            let columns = RowLineage::of(input, self.terms)?.columns;
-            implied.extend(null_key_filters(join, side, &columns, self.terms)?.into_keys());
-        }
+        let columns = RowLineage::of(input, self.terms)?.columns;
+        let null_keys = null_key_filters(join, side, &columns, self.terms)?;
         // Without all of its partners, a row of the other side would wrongly appear as unmatched.
         let needs_all_rows = join.options.emits_unmatched(1 - side);
-        let answer = self.answer(input, &implied)?;
-        Ok(answer.filter(|answer| !needs_all_rows || answer.differences.is_empty()))
+        let suffices = |answer: &StateAnswer| !needs_all_rows || answer.differences.is_empty();
+        let emits_null_keys = join.options.emits_unmatched(side);
+        if emits_null_keys && let Some(answer) = self.answer(input, &BTreeSet::new())?.filter(suffices) {
+            return Ok(Some(answer));
+        }
+        // A row with a NULL key is no partner, so the result lacks at most that row itself.
+        let implied = BTreeSet::from_iter(null_keys.keys().copied());
+        let mut answer = self.answer(input, &implied)?.filter(suffices);
+        if emits_null_keys && let Some(answer) = &mut answer {
+            let missing = null_keys
+                .iter()
+                .map(|(id, written)| self.filter_difference(*id, written));
+            answer.differences.extend(missing);
+        }
+        Ok(answer)
     }
 
     fn join(&mut self, join: &LogicalJoin) -> DataFusionResult<Option<StateAnswer>> {

@@ -91,7 +91,7 @@ impl RowLineage {
             }
             None => terms.unique(),
         };
-        let columns = names.map(|name| terms.opaque(format!("column {name}"), vec![origin]));
+        let columns = names.map(|name| terms.table_column(name, origin));
         Self::unfiltered(origin, columns.collect())
     }
 

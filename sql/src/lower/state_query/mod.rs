@@ -31,7 +31,7 @@ use holdfast_dataflow::zone::Zone;
 use holdfast_functions::typing::{self, Typed};
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
-use stored::{NOT_YET_EMITTED, PlannedOperator, StoredRelation};
+use stored::{INHERITED, NOT_YET_EMITTED, PlannedOperator, StoredRelation};
 use terms::TermTable;
 
 const ALL_INSERTED_ROWS: &str = "every row of its INSERT, although the table keeps one for each primary key";
@@ -95,11 +95,21 @@ impl JobStateModel {
             }
         }
         if model.is_batch {
-            for relation in &mut model.stored {
-                relation.differences.push(NOT_YET_EMITTED.to_owned());
-            }
+            model.add_difference(NOT_YET_EMITTED);
         }
         Ok(model)
+    }
+
+    fn add_difference(&mut self, difference: &str) {
+        for relation in &mut self.stored {
+            relation.differences.push(difference.to_owned());
+        }
+    }
+
+    /// The job's state may come from another script. No record shows every edit since, such as a removed filter, so no operator
+    /// is known to have all rows.
+    pub(crate) fn mark_inherited(&mut self) {
+        self.add_difference(INHERITED);
     }
 
     /// A plan as it is optimized if a job reads all of it.
@@ -258,6 +268,11 @@ pub(super) fn expand(
     let unresolved = || PlanError::new(pos, "only a cluster can plan a query of a job's state");
     let job = queried_job(config)?.ok_or_else(unresolved)?;
     let mut model = state_model(&job.sql, &job.settings, registry)?;
+    // Only the leader knows the job's history, and it has noted that on every table.
+    let mut differences = job.state.tables.iter().flat_map(|table| &table.differences);
+    if differences.any(|difference| difference == INHERITED) {
+        model.mark_inherited();
+    }
     let mut failure = None;
     let expanded = query.transform_up(|node| {
         let LogicalPlan::TableScan(scan) = &node else {

@@ -33,6 +33,8 @@ const CURRENT_VERSIONS: &str = "each version of a row that the temporal join can
 const BEFORE_INPUT_END: &str = "only the rows that came before the end of the join's other input, unless \
                                 'table.exec.state.keep-after-end' is set";
 pub(super) const NOT_YET_EMITTED: &str = "only the rows that the batch job has read and not yet emitted";
+pub(super) const INHERITED: &str = "the rows and values that an update or a restore has carried over, which may not cover all \
+                                    input of the current script";
 
 /// The values of the first column of a join's state.
 const SIDES: [&str; 2] = ["left", "right"];

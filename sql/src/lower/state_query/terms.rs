@@ -11,6 +11,9 @@ use holdfast_common::limits::SQL_PARTS_MAX;
 use holdfast_functions::nondeterministic::NonDeterministic;
 use std::collections::HashMap;
 
+/// Precedes the name in the label of a table's column.
+const COLUMN_LABEL: &str = "column ";
+
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, PartialOrd, Ord)]
 pub(super) struct TermId(usize);
 
@@ -58,6 +61,23 @@ impl TermTable {
 
     pub(super) fn opaque(&mut self, label: impl Into<String>, parts: Vec<TermId>) -> TermId {
         self.add(TermDefinition::Opaque(label.into(), parts))
+    }
+
+    pub(super) fn table_column(&mut self, name: &str, table: TermId) -> TermId {
+        self.opaque(format!("{COLUMN_LABEL}{name}"), vec![table])
+    }
+
+    /// An expression for a term over the columns of tables, for messages; `None` if it needs other values.
+    pub(super) fn over_table_columns(&self, id: TermId) -> Option<Expr> {
+        let mut known = HashMap::new();
+        for (number, definition) in self.definitions.iter().enumerate() {
+            if let TermDefinition::Opaque(label, _) = definition
+                && let Some(name) = label.strip_prefix(COLUMN_LABEL)
+            {
+                known.insert(TermId(number), Expr::Column(Column::new_unqualified(name)));
+            }
+        }
+        self.express(id, &known)
     }
 
     /// A term that equals no other.

@@ -11,7 +11,7 @@ use std::sync::Arc;
 const KEYS_MAX: usize = 100_000;
 
 /// Values of some columns, by the columns' indexes.
-type ColumnValues<'a> = BTreeMap<usize, &'a FilterValue>;
+type RequiredValues<'a> = BTreeMap<usize, &'a FilterValue>;
 
 /// Whether a condition can select keys that have these columns. Equal floats may have different bytes.
 pub(super) fn selects_keys(condition: &ColumnCondition, key_columns: &[usize]) -> bool {
@@ -21,24 +21,24 @@ pub(super) fn selects_keys(condition: &ColumnCondition, key_columns: &[usize]) -
 }
 
 /// Every row that passes the filter has the values of one of the results.
-fn alternatives(filter: &ScanFilter) -> Vec<ColumnValues<'_>> {
+fn alternatives(filter: &ScanFilter) -> Vec<RequiredValues<'_>> {
     match filter {
         ScanFilter::Column(ColumnCondition {
             column,
             test: ColumnTest::In(values),
             ..
         }) => values.iter().map(|value| [(*column, value)].into()).collect(),
-        ScanFilter::Column(_) => vec![ColumnValues::new()],
+        ScanFilter::Column(_) => vec![RequiredValues::new()],
         ScanFilter::Any(parts) => parts.iter().flat_map(alternatives).collect(),
         ScanFilter::All(parts) => parts
             .iter()
             .map(alternatives)
-            .fold(vec![ColumnValues::new()], combined),
+            .fold(vec![RequiredValues::new()], combined),
     }
 }
 
 /// The alternatives of a conjunction. If those are too many, the second part counts as true.
-fn combined<'a>(first: Vec<ColumnValues<'a>>, second: Vec<ColumnValues<'a>>) -> Vec<ColumnValues<'a>> {
+fn combined<'a>(first: Vec<RequiredValues<'a>>, second: Vec<RequiredValues<'a>>) -> Vec<RequiredValues<'a>> {
     if first.len().saturating_mul(second.len()) > KEYS_MAX {
         return first;
     }
