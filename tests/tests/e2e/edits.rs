@@ -127,7 +127,7 @@ fn a_job_keeps_its_state_through_edits() {
         };
         let mixed = post(cluster, &job, "updates", doubled("2 + b"))?;
         ensure!(
-            mixed.status == 409 && mixed.text().contains("combines kept state"),
+            mixed.status == 409 && mixed.text().contains("stored rows lack a column or aggregate"),
             "{}",
             mixed.text()
         );

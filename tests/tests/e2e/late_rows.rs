@@ -41,7 +41,7 @@ fn late_rows_are_written_exactly_once_and_their_delay_survives_kills() {
              CREATE TABLE late (table_name STRING, reason STRING, record_value STRING)
              WITH ('connector' = 'filesystem', 'format' = 'json', 'path' = '{}');
              CREATE TABLE t (n BIGINT, ts AS {TIME}, WATERMARK FOR ts AS ts - INTERVAL '5' SECOND)
-             WITH ('connector' = 'datagen', 'rows-per-second' = '1000', 'scan.parallelism' = '1', 'fields.n.kind' = 'sequence',
+             WITH ('connector' = 'datagen', 'rows-per-second' = '1000', 'scan.splits' = '1', 'fields.n.kind' = 'sequence',
                  'fields.n.start' = '{FIRST}', 'fields.n.end' = '100000000', 'late-rows.table' = 'late');
              CREATE TABLE tops (k BIGINT, n BIGINT) WITH ('connector' = 'blackhole');
              INSERT INTO tops SELECT MOD(n, 4), MAX(n) FROM TABLE(TUMBLE(TABLE t, DESCRIPTOR(ts), INTERVAL '10' SECOND))
