@@ -128,7 +128,7 @@ pub struct RowCounts {
     pub warnings: Vec<TaskWarning>,
     /// Rows dropped because they came too late.
     pub late: u64,
-    /// See [`TaskCounters::required_delay_ms`].
+    /// The watermark delay that would have kept those rows; 0 without any.
     pub required_delay_ms: u64,
     /// Rows that did not parse and were skipped by option.
     pub bad: u64,
