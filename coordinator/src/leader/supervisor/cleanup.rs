@@ -157,7 +157,7 @@ impl JobPart for Cleanup {
             _ => Some(self.retry_at_ms),
         };
         PartWatch::until(deadline_ms.filter(|_| self.is_idle()))
-            // The end of a query is no change of the queried job.
+            // The end of a query does not change the queried job.
             .polled_if(self.is_sweep_due() || !ctx.state.kept_for_queries(ctx.job).is_empty())
             .busy_if(!self.is_idle() || self.tries > 0 || self.writing > 0)
             .busy_if(!self.is_swept_for_good || !ctx.shared.deleted.0.is_empty())

@@ -262,7 +262,7 @@ impl StateRewriter<'_> {
         if emits_null_keys && let Some(answer) = self.answer(input, &BTreeSet::new())?.filter(suffices) {
             return Ok(Some(answer));
         }
-        // A row with a NULL key is no partner, so the result lacks at most that row itself.
+        // A row with a NULL key never matches, so the result lacks at most that row itself.
         let implied = BTreeSet::from_iter(null_keys.keys().copied());
         let mut answer = self.answer(input, &implied)?.filter(suffices);
         if emits_null_keys && let Some(answer) = &mut answer {
